@@ -138,6 +138,7 @@ async fn what_visitors_get_comes_from_the_front_door() {
     let list = console.read_until("/v1/problems", |list| list["visitors"]["failed"] == 7).await;
     assert_eq!(list["visitors"]["reach"], "none");
     assert!(list["problems"][0]["effect"].as_str().unwrap().starts_with(SITE_LOST), "{list:#}");
+    console.read_until("/v1/series", |series| series["total"]["results"]["error"] == 7).await;
 }
 
 /// As in Kubernetes, where the command knows only the replicas.

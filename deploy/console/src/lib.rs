@@ -218,6 +218,7 @@ async fn publish_cluster(console: &Console, mut watcher: ClusterWatcher) {
             continue; // the cluster is not known yet
         }
         console.problems.observe(&watcher, &view);
+        console.series.record_failures(&tick.front_failures);
         view.broken.extend(console.lab.active_faults());
         let feed = &console.feed;
         if view != published {

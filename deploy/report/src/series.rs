@@ -3,6 +3,7 @@
 //! # Invariants
 //! - Percentiles come from the sum of the histograms, never from other percentiles.
 //! - An edge that fails is listed and left out.
+//! - Requests that fail at front doors count too, but for no site or region, which are not known.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,6 +16,7 @@ use meridian_control_node::sys;
 use meridian_control_wire::series::{
     EdgeSeries, ResponseKind, SAMPLE_SECONDS, SeriesRange, SeriesStep,
 };
+use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -69,7 +71,7 @@ struct SeriesPoint {
     client_bytes: u64,
     /// Body bytes received from origins.
     origin_bytes: u64,
-    /// By status code; uncommon codes are `other`.
+    /// By status code; uncommon codes are `other`, and errors of front doors `5xx`.
     statuses: BTreeMap<String, u64>,
     /// The time to first byte at the edges, in milliseconds; `null` without requests.
     ttfb_ms: Option<FirstBytePercentiles>,
@@ -111,15 +113,31 @@ pub(crate) struct EdgeResponse {
 
 /// Fetches the series of the edges.
 #[derive(Debug)]
-pub struct SeriesSource(Memo<Vec<EdgeResponse>>);
+pub struct SeriesSource {
+    responses: Memo<Vec<EdgeResponse>>,
+    /// By seconds since 1970. Front doors remember only the last ones.
+    front_failures: Mutex<BTreeMap<u64, u64>>,
+}
 
 impl Default for SeriesSource {
     fn default() -> Self {
-        Self(Memo::new(Duration::from_secs(SAMPLE_SECONDS)))
+        let responses = Memo::new(Duration::from_secs(SAMPLE_SECONDS));
+        Self { responses, front_failures: Mutex::default() }
     }
 }
 
 impl SeriesSource {
+    /// Keeps the `front_failures` of a tick for a day.
+    pub fn record_failures(&self, failures: &BTreeMap<u64, u64>) {
+        let now = sys::wall().as_secs();
+        let mut all = self.front_failures.lock();
+        *all = all.split_off(&now.saturating_sub(SeriesRange::Day.seconds()));
+        for (second, count) in failures.range(..=now) {
+            let known = all.entry(*second).or_default();
+            *known = (*known).max(*count);
+        }
+    }
+
     /// The responses of all edges. They are fetched once for each sample, a second after it is due.
     pub(crate) async fn fetch(
         &self,
@@ -133,7 +151,9 @@ impl SeriesSource {
         let sample = sys::wall().as_secs().saturating_sub(1) / SAMPLE_SECONDS;
         let count = cluster.nodes.len(); // it grows while the cluster is being discovered
         let edges = cluster.connect_edges(Scope::Read, TIMEOUT);
-        self.0.get(&format!("{sample} {count} {target}"), fetch_series(&edges, &target)).await
+        self.responses
+            .get(&format!("{sample} {count} {target}"), fetch_series(&edges, &target))
+            .await
     }
 
     /// The charts for `site` and `region`, or for all.
@@ -161,7 +181,10 @@ impl SeriesSource {
         if !unknown.is_empty() && !responses.is_empty() {
             return Err(Problem::new(Code::NotFound, format!("no edge {unknown}")));
         }
-        Ok(SeriesView { site, ..merge_series(&responses, range, region, sys::wall().as_secs()) })
+        let failures = self.front_failures.lock();
+        let failures = (site.is_none() && region.is_none()).then_some(&*failures);
+        let view = merge_series(&responses, failures, range, region, sys::wall().as_secs());
+        Ok(SeriesView { site, ..view })
     }
 }
 
@@ -180,6 +203,7 @@ pub(crate) async fn fetch_series(edges: &[Edge], target: &str) -> Vec<EdgeRespon
 
 fn merge_series(
     responses: &[EdgeResponse],
+    front_failures: Option<&BTreeMap<u64, u64>>,
     range: SeriesRange,
     region: Option<String>,
     now: u64,
@@ -205,6 +229,17 @@ fn merge_series(
                 of_region.add(step);
                 total.add(step);
             }
+        }
+    }
+    for (second, count) in front_failures.into_iter().flat_map(|all| all.range(start..until)) {
+        let step = SeriesStep {
+            results: [(ResponseKind::Error, *count)].into(),
+            statuses: [("5xx".to_owned(), *count)].into(),
+            ..SeriesStep::default()
+        };
+        if let Some(sum) = steps.get_mut(&(second - second % range.step())) {
+            sum.add(&step);
+            total.add(&step);
         }
     }
     let missing = selected().filter_map(|it| {
@@ -274,7 +309,7 @@ mod tests {
             respond("ahead", 99_999, 5, 1),
             EdgeResponse { series: Err("old".to_owned()), ..respond("old", 0, 0, 0) },
         ];
-        let view = merge_series(&responses, SeriesRange::Hour, None, 0);
+        let view = merge_series(&responses, None, SeriesRange::Hour, None, 0);
         let last = view.points.last().unwrap();
         assert_eq!(
             (view.points.len(), last.at, last.seconds, last.requests),
@@ -284,7 +319,7 @@ mod tests {
         let FirstBytePercentiles { p50, p95, p99 } = view.total.ttfb_ms.unwrap();
         assert!(p50 < 1.1 && p95 < 1.1 && (393.0..525.0).contains(&p99), "{p50} {p95} {p99}");
         assert_eq!(view.missing.iter().map(|it| &*it.edge).collect::<Vec<_>>(), ["old"]);
-        let view = merge_series(&responses, SeriesRange::Hour, Some("iad".to_owned()), 0);
+        let view = merge_series(&responses, None, SeriesRange::Hour, Some("iad".to_owned()), 0);
         assert_eq!((view.total.requests, view.missing.len(), view.regions.len()), (20, 0, 4));
     }
 }

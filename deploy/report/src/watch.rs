@@ -19,6 +19,7 @@ use crate::client::Client;
 use crate::cluster::{Cluster, DescribeCluster};
 use crate::poller::{ClusterPoller, ClusterSnapshot};
 use crate::request_rates::{RateMeter, RequestCounts};
+use crate::status::visitors::{list_relayed, merge_failures};
 use crate::view::{ClusterView, build_view};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -63,6 +64,8 @@ pub struct ClusterTick {
     pub edges: BTreeMap<String, RequestCounts>,
     /// The state changes.
     pub changes: Vec<Change>,
+    /// The requests of the last 30 seconds that failed at front doors, by seconds since 1970.
+    pub front_failures: BTreeMap<u64, u64>,
 }
 
 impl ClusterWatcher {
@@ -87,13 +90,14 @@ impl ClusterWatcher {
         self.poller.poll_nodes().await;
         let snapshot = &self.poller.snapshot;
         let edges = self.meter.update(snapshot.counters());
+        let front_failures = merge_failures(&list_relayed(snapshot.replicas.values()));
         let now = build_view(snapshot, &self.view);
         let mut changes = diff_views(&self.view, &now);
         changes.extend(diff_breakers(&self.edges, &snapshot.edges));
         self.edges = Arc::new(snapshot.edges.clone());
         changes.extend(self.fetch_log_changes().await);
         self.view = now.clone();
-        ClusterTick { view: now, edges, changes }
+        ClusterTick { view: now, edges, changes, front_failures }
     }
 
     /// The reports of the last poll.

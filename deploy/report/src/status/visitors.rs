@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_control_wire::front_report::FrontReport;
+use meridian_control_wire::replica_status::ReplicaStatus;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -49,7 +50,7 @@ pub struct Visitors {
 pub(crate) fn check_visitors(nodes: &[NodeStatus], problems: &mut Vec<Problem>) -> Visitors {
     let fronts = Vec::from_iter(nodes.iter().filter(|node| node.role == Role::Front));
     let edges = Vec::from_iter(nodes.iter().filter(|node| node.role == Role::Edge));
-    let mut reports = list_relayed(nodes);
+    let mut reports = list_relayed(nodes.iter().filter_map(|node| node.replica.as_ref()));
     let is_dead = |node: &NodeStatus| node.probe == Probe::Failed && !node.is_discovered;
     // That is newer than its last poll.
     for front in fronts.iter().filter(|front| is_dead(front)) {
@@ -84,30 +85,41 @@ pub(crate) fn check_visitors(nodes: &[NodeStatus], problems: &mut Vec<Problem>) 
     if !has_front_doors {
         entrances = edges.iter().map(|edge| judge_edge(edge)).collect();
     }
-    let mut failures = BTreeMap::<u64, u64>::new();
-    for (second, count) in reports.values().flat_map(|report| &report.failures) {
-        let sum = failures.entry(*second).or_default();
-        *sum = sum.saturating_add(*count);
-    }
+    let failures = merge_failures(&reports);
     let regions = BTreeSet::from_iter(reports.values().map(|report| report.sole_region.as_ref()));
     let sole_region = regions.first().copied().flatten().filter(|_| regions.len() == 1);
     Visitors {
         reach: if is_blocked { Reach::None } else { combine_entrances(&entrances) },
         has_front_doors,
-        failed: failures.values().fold(0, |sum, count| sum.saturating_add(*count)),
+        failed: count_failures(&failures),
         failures,
         sole_region: sole_region.map(ToString::to_string),
     }
 }
 
 /// The reports of the front doors that poll a replica, by name.
-fn list_relayed(nodes: &[NodeStatus]) -> BTreeMap<&str, &FrontReport> {
-    let replicas = nodes.iter().filter_map(|node| node.replica.as_ref());
+pub(crate) fn list_relayed<'r>(
+    replicas: impl Iterator<Item = &'r ReplicaStatus>,
+) -> BTreeMap<&'r str, &'r FrontReport> {
     let mut contacts = Vec::from_iter(replicas.flat_map(|it| it.front_doors.iter().flatten()));
     contacts.retain(|contact| contact.is_polling);
     // After a change of replica, two have a report. The newer one comes last.
     contacts.sort_by_key(|contact| Reverse(contact.heard_ms_ago));
     contacts.into_iter().map(|contact| (contact.report.name.as_str(), &contact.report)).collect()
+}
+
+/// The requests that have failed at all front doors, by seconds since 1970.
+pub(crate) fn merge_failures(reports: &BTreeMap<&str, &FrontReport>) -> BTreeMap<u64, u64> {
+    let mut failures = BTreeMap::<u64, u64>::new();
+    for (second, count) in reports.values().flat_map(|report| &report.failures) {
+        let sum = failures.entry(*second).or_default();
+        *sum = sum.saturating_add(*count);
+    }
+    failures
+}
+
+pub fn count_failures(failures: &BTreeMap<u64, u64>) -> u64 {
+    failures.values().fold(0, |sum, count| sum.saturating_add(*count))
 }
 
 /// Whether the replicas remember front doors. A front door polls only one, so all must have answered.

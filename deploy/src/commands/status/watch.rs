@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use meridian_config::timestamp;
 use meridian_control_node::sys;
 use meridian_report::request_rates::RequestCounts;
+use meridian_report::status::visitors::count_failures;
 use meridian_report::view::{ClusterView, NodeState};
 use meridian_report::watch::{ClusterTick, ClusterWatcher};
 use serde::Serialize;
@@ -74,6 +75,9 @@ fn format_screen(time: &str, snapshot: &ClusterTick, changes: &VecDeque<String>)
     for node in others.filter(|node| !matches!(node.state, NodeState::Healthy | NodeState::Unknown))
     {
         text += &format!("\n{} is {}\n", node.name, node.state.as_str());
+    }
+    if let count @ 1.. = count_failures(&snapshot.front_failures) {
+        text += &format!("\nfailed at front doors in the last 30 s: {count}\n");
     }
     for fault in &view.broken {
         text += &format!("\ninjected faults: {}\n", fault.text);
@@ -181,7 +185,12 @@ mod tests {
             ..RequestCounts::default()
         };
         let edges = BTreeMap::from([("fra-1".to_owned(), counts)]);
-        let moment = ClusterTick { view, edges, changes: Vec::new() };
+        let moment = ClusterTick {
+            view,
+            edges,
+            changes: Vec::new(),
+            front_failures: [(1, 2), (2, 3)].into(),
+        };
         let changes = VecDeque::from(["12:00:00Z  node fra-2 unreachable".to_owned()]);
         let want = "\
 12:00:00Z  80 requests/s  hit ratio 95 %
@@ -192,6 +201,8 @@ fra-2  fra     unreachable           0     –      0       0          0
 
 REPLICA    REGION  ROLE    TERM  APPLIED  LAG
 control-1  iad     leader     3      120    –
+
+failed at front doors in the last 30 s: 5
 
 injected faults: nrt is cut off from the others
 
@@ -206,7 +217,12 @@ injected faults: nrt is cut off from the others
             (0..50).map(|n| edge(&format!("fra-{n}"), NodeState::Healthy)).collect();
         nodes.push(edge("last", NodeState::Unreachable));
         let view = ClusterView { nodes, ..ClusterView::default() };
-        let moment = ClusterTick { view, edges: BTreeMap::new(), changes: Vec::new() };
+        let moment = ClusterTick {
+            view,
+            edges: BTreeMap::new(),
+            changes: Vec::new(),
+            front_failures: BTreeMap::new(),
+        };
         let text = format_screen("", &moment, &VecDeque::new());
         assert!(text.lines().nth(3).is_some_and(|line| line.starts_with("last")), "{text}");
         assert!(text.contains(&format!("and {} more healthy edges", 51 - MAX_EDGES)), "{text}");
