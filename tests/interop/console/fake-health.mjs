@@ -6,7 +6,7 @@ const STEPS = { '5m': [5, 60], '1h': [60, 60], '24h': [900, 96] }
 export const SINCE = Math.floor(Date.now() / 1000) - 90
 
 const buildProblem = (code, kind, name, title, effect, more) => ({
-  code, severity: 'critical', title, effect, since: SINCE, since_exact: true, affected: { kind, name, site: null },
+  code, severity: 'critical', title, effect, since: SINCE, since_exact: true, affected: { kind, name, nodes: [name], site: null },
   links: [], nodes: [name], subject: name, message: `the details ${MARKUP}`, more: 0, next: { page: `${kind}s`, label: `Check the ${kind}` }, ...more
 })
 
@@ -28,6 +28,14 @@ export const FAILURES = {
     buildProblem('purge_stream_lost', 'edge', nodes[0], 'Edges get no purges', 'They may serve purged content.', { nodes, severity: 'warning' })
   ],
   disk: ([, name]) => [buildProblem('disk_off', 'edge', name, `The disk cache of ${name} is off ${MARKUP}`, 'More requests reach the origin.', { severity: 'warning', since_exact: false })]
+}
+
+// What `/v1/problems` has next to the problems.
+export function buildVerdicts (failures, edges) {
+  const origin = failures.includes('origin')
+    ? { state: 'failing', summary: `Failing at ${edges.length} of ${edges.length} edges`, failing_edges: edges, since: SINCE }
+    : { state: 'healthy', summary: 'Healthy', failing_edges: [], since: null }
+  return { visitors: { reach: 'all', failed: 0 }, origins: [{ name: 'origin-1', ...origin }], has_unchecked_origin: false }
 }
 
 export const describeDown = name => buildProblem('edge_down', 'edge', name, `Edge ${name} is down`, 'Its clients go to other edges.', { nodes: ['control-1'] })

@@ -9,7 +9,7 @@ import http from 'node:http'
 import path from 'node:path'
 import { parseArgs } from 'node:util'
 
-import { EVENTS, FAILURES, SINCE, buildSeries, describeDown } from './fake-health.mjs'
+import { EVENTS, FAILURES, SINCE, buildSeries, buildVerdicts, describeDown } from './fake-health.mjs'
 import { OUTAGE } from './fake-outage.mjs'
 import { FakeTraffic, MARKUP } from './fake-traffic.mjs'
 
@@ -295,7 +295,7 @@ export class Fake {
     if (url.pathname === '/v1/problems') {
       const down = edges.filter(({ state }) => state !== 'healthy').map(({ name }) => describeDown(name))
       const problems = [...this.failures.flatMap(kind => FAILURES[kind]?.(edges.map(({ name }) => name)) ?? []), ...down]
-      return [200, { problems: problems.sort((one, other) => one.severity.localeCompare(other.severity)) }]
+      return [200, { problems: problems.sort((one, other) => one.severity.localeCompare(other.severity)), ...buildVerdicts(this.failures, edges.map(({ name }) => name)) }]
     }
     if (url.pathname === '/v1/series') return [200, buildSeries(url.searchParams, this)]
     if (url.pathname === '/v1/events') return [200, { events: EVENTS, error: null }]

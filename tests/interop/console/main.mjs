@@ -11,6 +11,7 @@ import { Chromium } from '../clients/chromium.mjs'
 import { Report } from '../clients/report.mjs'
 import { CLUSTER, conflicts } from './cluster.mjs'
 import { DASHBOARD, DASHBOARD_STATES } from './dashboard.mjs'
+import { checkRealHealth } from './health.mjs'
 import { INPUT_STATES } from './input.mjs'
 import { AVAILABLE, LAB } from './lab.mjs'
 import { startFromInit, startTwoEdges } from './layouts.mjs'
@@ -78,6 +79,7 @@ await bounded(LIMIT, async () => {
     await started
     await carryOut('real requests', (claim, chromium) => checkRealTraffic({ chromium, claim, meridian: options.meridian }))
     await carryOut('outage: a real cluster', (claim, chromium) => checkRealOutage({ chromium, claim, meridian: options.meridian }))
+    await carryOut('health: a real cluster', (claim, chromium) => checkRealHealth({ chromium, claim, meridian: options.meridian }))
   }
   let started = Promise.resolve() // one after the other: `up` gives up on a node that takes too long
   const cluster = async (checks, ...size) => {
