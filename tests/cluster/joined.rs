@@ -6,6 +6,7 @@
 //! - [`purges`] an edge that restarts without the control plane · [`front_restarts`] a front door
 //! - [`shields`] invited shields, and the members of a region · [`addresses`] where a new node listens
 //! - [`metrics`] scrape targets and common series · [`idle_traffic`] traffic without clients
+//! - [`site_job`] `site put --home` while the nodes start
 
 mod addresses;
 mod commands;
@@ -18,5 +19,6 @@ mod removal;
 mod restore;
 mod secrets;
 mod shields;
+mod site_job;
 mod status;
 mod tokens;

@@ -197,7 +197,7 @@ pub(crate) struct SitePutArgs {
     pub(crate) name: SiteName,
     /// The site file, or the output of `site get` with or without --json
     pub(crate) file: PathBuf,
-    /// Refuse other changes of the site from now on, and name this place for them; for a job that applies FILE repeatedly
+    /// Refuse other changes of the site from now on, and name this place for them; for a job that applies FILE at each start, so it first waits up to --timeout for the nodes
     #[arg(long, value_name = "PLACE")]
     pub(crate) home: Option<String>,
     /// Only report what would change, and which cached responses it would drop

@@ -42,7 +42,7 @@ use crate::commands::config::{fetch_ap_etag, fetch_value, write_register};
 use crate::commands::purge::{check_outcome, random_key, send_purge};
 use crate::commands::run::runtime;
 use crate::commands::site::confirm::{begin_confirmation, check_confirmed};
-use crate::commands::site::home::{Home, connect_edges};
+use crate::commands::site::home::{Home, connect_edges, wait_for_nodes};
 use crate::commands::site::loss::check_change;
 use crate::commands::site::preview::{add_purge, check_site, describe_preview, select_purpose};
 use crate::commands::site::site_file::{LoadedSite, export_site, format_key, read_site};
@@ -152,6 +152,9 @@ async fn put_site(args: &SitePutArgs) -> Result<(), CommandError> {
     let mut loaded = read_site(&args.name, &args.file)?;
     reject_function_file(&loaded.site, &args.file.display().to_string())?;
     let target = Target::find(&args.write.target)?;
+    if args.home.is_some() {
+        wait_for_nodes(&target, &args.name, args.write.timeout.get()).await;
+    }
     loaded.adapt_to_target(&target).await?;
     let LoadedSite { site, value, .. } = loaded;
     let key = format_key(&args.name);

@@ -1,17 +1,59 @@
 //! Refuses to write a site that lives in a file, and moves the site of `up` to the control plane.
 
+use std::time::Duration;
+
+use http::StatusCode;
 use meridian_config::edge::site_json::site_from_json;
 use meridian_config::shared::Scope;
+use meridian_config::units::SiteName;
 use meridian_report::client::encode_query;
-use meridian_report::edges::Edge;
+use meridian_report::edges::{Edge, call_edges};
 use meridian_report::sites::SITE_PREFIX;
-use meridian_report::sites::home::{SiteHome, find_stored_home, find_unstored_home};
+use meridian_report::sites::home::{SiteHome, find_stored_home, find_unstored_home, read_home};
 use meridian_report::sites::secrets::Secrets;
 use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
 
 use crate::cluster::Cluster;
 use crate::error::CommandError;
+use crate::output::print_notice;
 use crate::target::Target;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Waits for a majority of the replicas, which stores the site, and for one edge, which checks it.
+/// Any other node may be damaged. After `limit`, the next steps report what is missing.
+pub(super) async fn wait_for_nodes(target: &Target, site: &SiteName, limit: Duration) {
+    let wait = async {
+        if !is_starting(target, site).await {
+            return;
+        }
+        print_notice("waiting for the replicas and an edge");
+        while is_starting(target, site).await {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    drop(timeout(limit, wait).await);
+}
+
+/// False also after an error that waiting cannot end, such as a wrong token.
+async fn is_starting(target: &Target, site: &SiteName) -> bool {
+    if let Err(error) = read_home(&target.control, site.as_str()).await {
+        return error.is_retryable();
+    }
+    let edges = match target.edges().await {
+        Ok(edges) => target.connect_edges(&edges, Scope::Read),
+        Err(CommandError::Client(error)) => Err(error),
+        Err(_) => return false,
+    };
+    let edges = match edges {
+        Ok(edges) => edges,
+        Err(error) => return error.is_retryable(),
+    };
+    let probes = call_edges(&edges, |edge| timeout(PROBE_TIMEOUT, edge.api.probe("/readyz"))).await;
+    !probes.iter().any(|(_, probe)| matches!(probe, Ok(Ok((StatusCode::OK, _)))))
+}
 
 /// The edges, with clients that may read their files. None if this token cannot list them.
 pub(super) async fn connect_edges(target: &Target) -> Vec<Edge> {
