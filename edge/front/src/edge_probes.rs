@@ -3,10 +3,10 @@
 //!
 //! Replicas mark an edge unhealthy when its heartbeats stop. If all edges are unhealthy, the fault
 //! is probably between the replicas and the edges, so clients are sent to the edges that respond to
-//! these probes.
+//! these probes. A front door that starts together with the edges also waits for one to respond.
 //!
 //! # Invariants
-//! - Only edges that are reported as unhealthy are probed, about once a second.
+//! - After the start, only edges that are reported as unhealthy are probed, about once a second.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use meridian_control_node::sys;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::{EdgeState, EdgeView};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::state::FrontState;
@@ -32,7 +32,12 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Max concurrent probes.
 const MAX_PROBES: usize = 256;
 
-/// An unhealthy edge.
+/// How long clients wait at the start for a known edge to run. Docker starts its containers one after
+/// the other.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+const START_INTERVAL: Duration = Duration::from_millis(100);
+
+/// An edge to probe.
 #[derive(Debug)]
 struct ProbeTarget {
     name: NodeName,
@@ -84,6 +89,42 @@ fn list_targets(front: &FrontState) -> Vec<ProbeTarget> {
     let view = front.view.load();
     let unhealthy = view.edges.iter().filter(|edge| edge.state == EdgeState::Unhealthy);
     unhealthy.map(|edge| ProbeTarget::new(edge, &front.config.peers)).collect()
+}
+
+/// Waits until an edge that clients would be sent to responds. The saved state, and replicas that have
+/// just started, also list edges that do not run yet.
+pub(crate) async fn wait_for_running_edge(front: &FrontState) {
+    let wait = async {
+        if !are_edges_silent(front).await {
+            return;
+        }
+        tracing::info!("waiting for an edge to start before accepting clients");
+        while are_edges_silent(front).await {
+            sleep(START_INTERVAL).await;
+        }
+    };
+    if timeout(START_TIMEOUT, wait).await.is_err() {
+        tracing::warn!("no edge responds; clients get errors from now on");
+    }
+}
+
+/// Whether there are usable edges, and none of them responds.
+async fn are_edges_silent(front: &FrontState) -> bool {
+    let view = front.view.load_full();
+    let is_usable = |edge: &&EdgeView| view.map.has_usable(|usable| usable.name == edge.name);
+    let mut probes = JoinSet::new();
+    for edge in view.edges.iter().filter(is_usable).take(MAX_PROBES) {
+        let target = ProbeTarget::new(edge, &front.config.peers);
+        let identity = front.identity.clone();
+        probes.spawn(async move { target.probe(&identity).await.is_ok() });
+    }
+    let has_usable = !probes.is_empty();
+    while let Some(has_responded) = probes.join_next().await {
+        if has_responded.unwrap_or(false) {
+            return false;
+        }
+    }
+    has_usable
 }
 
 /// Probes unhealthy edges until `stop` is cancelled.

@@ -363,6 +363,10 @@ impl ClientListeners {
         stop: CancellationToken,
     ) {
         stop.run_until_cancelled(self.front.wait_until_ready(self.ready_timeout)).await;
+        // The holder's sockets have queued the clients of the whole restart, which would all fail.
+        if self.front.config.holder.is_some() && self.front.site.is_some() {
+            stop.run_until_cancelled(edge_probes::wait_for_running_edge(&self.front)).await;
+        }
         serve(listener, config, service, stop).await;
     }
 }

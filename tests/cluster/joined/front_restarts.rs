@@ -4,9 +4,10 @@ use std::fs;
 
 use meridian_config::control::Front;
 use meridian_config::edge::Accept;
+use meridian_tests::client::Client;
 use meridian_tests::init_cluster::InitCluster;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::Signal;
+use meridian_tests::process::{Process, Signal};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 #[tokio::test]
@@ -28,6 +29,35 @@ async fn uses_its_last_edges_while_no_replica_answers() {
     front.start().await;
     assert_eq!(front.get("/").await.text(), "page");
     assert!(front.get_admin("/v1/status").await.text().contains("control_unreachable"));
+}
+
+#[tokio::test]
+async fn leaves_clients_with_the_holder_until_an_edge_runs() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(ok("page"));
+    let mut cluster = InitCluster::start().await;
+    cluster.add("front", "fra").await;
+    cluster.put_site(&origin.url(), "").await;
+    let file = cluster.node("front-1").dir.join("state/edges.json");
+    eventually("the edge is saved", WAIT_TIMEOUT, async || file.exists().then_some(())).await;
+    for name in ["control-1", "front-1", "fra-1"] {
+        cluster.node_mut(name).stop(Signal::KILL).await;
+    }
+    let socket = cluster.home().join("holder");
+    let _holder = Process::start(cluster.home(), &["hold", socket.to_str().unwrap()]);
+    eventually("the holder runs", WAIT_TIMEOUT, async || socket.exists().then_some(())).await;
+
+    let front = cluster.node_mut("front-1");
+    front.edit_config(&format!("holder = '{}'", socket.display()));
+    front.spawn().await;
+    eventually("the front door waits", WAIT_TIMEOUT, async || {
+        front.process().stderr().contains("waiting for an edge").then_some(())
+    })
+    .await;
+    let url = format!("{}/", front.url);
+    let request = Client::get_with(&url, &[("host", "shop.example")]);
+    let (reply, ()) = tokio::join!(request, cluster.node_mut("fra-1").spawn());
+    assert_eq!(reply.text(), "page");
 }
 
 #[tokio::test]
