@@ -9,6 +9,7 @@ pub(crate) mod demo;
 pub(crate) mod function;
 pub(crate) mod groups;
 pub(crate) mod help;
+pub(crate) mod host;
 pub(crate) mod identity;
 pub(crate) mod install;
 pub(crate) mod join;
@@ -51,6 +52,7 @@ use crate::cli::config::ConfigArgs;
 use crate::cli::console::{ConsoleArgs, ConsoleListen};
 use crate::cli::demo::DemoArgs;
 use crate::cli::function::FunctionArgs;
+use crate::cli::host::HostArgs;
 use crate::cli::identity::IdentityArgs;
 use crate::cli::install::{CompletionsArgs, ManArgs};
 use crate::cli::join::{InitArgs, InviteArgs, JoinArgs, NodesArgs};
@@ -139,6 +141,8 @@ pub(crate) enum Command {
     Invite(InviteArgs),
     /// Join a cluster with an invitation
     Join(Box<JoinArgs>),
+    /// Invite and set up hosts that run deploy/host.yaml
+    Host(HostArgs),
     /// List, drain and remove single nodes
     Node(NodesArgs),
     /// Validate configuration files

@@ -14,6 +14,7 @@ pub(crate) mod console;
 pub(crate) mod demo;
 pub(crate) mod explain;
 pub(crate) mod function;
+pub(crate) mod host;
 pub(crate) mod identity;
 pub(crate) mod init;
 pub(crate) mod install;

@@ -45,9 +45,9 @@ use crate::cli::{Cli, Command};
 use crate::commands::run::edge_flags;
 use crate::commands::run::reload::load_config;
 use crate::commands::{
-    api, backup, certificate, check, config, console, demo, explain, function, identity, init,
-    install, invite, join, load, logs, manual, net, node, open, outage, password, publish, purge,
-    region, reload, restore, run, seed, sign, site, status, stop, traffic, trust, tune, up,
+    api, backup, certificate, check, config, console, demo, explain, function, host, identity,
+    init, install, invite, join, load, logs, manual, net, node, open, outage, password, publish,
+    purge, region, reload, restore, run, seed, sign, site, status, stop, traffic, trust, tune, up,
     upgrade,
 };
 use crate::error::{CommandError, error_chain};
@@ -138,6 +138,7 @@ fn dispatch(command: Command) -> Result<(), CommandError> {
         Command::Init(args) => init::init_cluster(&args),
         Command::Invite(args) => invite::invite_node(&args),
         Command::Join(args) => join::join_cluster(&args),
+        Command::Host(args) => host::run_host(&args),
         Command::Node(args) => node::manage_nodes(&args),
         Command::Check(args) => check::run_check(&args),
         Command::Reload(args) => reload::run_reload(&args),

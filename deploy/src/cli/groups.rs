@@ -68,6 +68,7 @@ pub(crate) const GROUPS: &[Group] = &[
             ("init", Some("start/cluster")),
             ("invite", Some("start/cluster")),
             ("join", Some("start/cluster")),
+            ("host", Some("start/multi-region")),
             ("node", Some("start/cluster")),
             ("check", Some("operate/config-files")),
             ("reload", Some("operate/config-files")),

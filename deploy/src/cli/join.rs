@@ -1,5 +1,6 @@
 //! Arguments of `meridian init`, `invite`, `join` and `node`.
 
+use std::net::IpAddr;
 use std::num::NonZeroU16;
 use std::path::PathBuf;
 
@@ -53,7 +54,7 @@ pub(crate) struct InitArgs {
 }
 
 /// What `init` and `join` have in common.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct NewNodeArgs {
     /// Directory for the node's configuration, secrets and data [default: meridian-ROLE]
     #[arg(long)]
@@ -61,6 +62,9 @@ pub(crate) struct NewNodeArgs {
     /// Port of the API or admin listener [default: control 8082, edge 9081, front 9080]
     #[arg(long)]
     pub(crate) port: Option<NonZeroU16>,
+    /// Open that port on this IP address, such as 0.0.0.0 behind NAT [default: the announced one]
+    #[arg(long, value_name = "IP")]
+    pub(crate) bind: Option<IpAddr>,
     /// Then run the node in the foreground. If the directory already has one, only run it
     #[arg(long)]
     pub(crate) run: bool,
@@ -117,6 +121,13 @@ pub(crate) struct JoinArgs {
     /// The file with the token from `meridian invite`; - for standard input
     #[arg(long, value_name = "FILE", env = "MERIDIAN_JOIN_FILE")]
     pub(crate) token_file: PathBuf,
+    #[command(flatten)]
+    pub(crate) options: JoinOptions,
+}
+
+/// The node that `meridian join` creates.
+#[derive(Debug, Default, Args)]
+pub(crate) struct JoinOptions {
     /// The IP address or host name at which other nodes reach this host [default: its address on
     /// the route to the replica]
     #[arg(long)]

@@ -88,8 +88,15 @@ fn adopt_cluster(
         }
     };
     let template = &cluster.control_file;
-    let config =
-        node_config::render_replica(template, &name, &args.region, address, &Peers::new())?;
+    let listen = node_config::choose_listener(address, args.node.bind);
+    let config = node_config::render_replica(
+        template,
+        &name,
+        &args.region,
+        address,
+        &listen,
+        &Peers::new(),
+    )?;
     node.create_directory()?;
     cluster.secrets.iter().try_for_each(|(name, text)| node.write_secret(name, text))?;
     Ok((name, config))

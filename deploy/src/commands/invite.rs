@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU32;
 
+use meridian_config::units::HumanDuration;
 use meridian_control_wire::join::{InviteRequest, InviteResponse};
 use meridian_report::text::quote_word;
 
@@ -15,10 +16,7 @@ use crate::target::Target;
 /// Creates an invitation, and prints the `meridian join` command. Everything else goes to standard
 /// error, so the output can be piped to `ssh`.
 pub(crate) fn invite_node(args: &InviteArgs) -> Result<(), CommandError> {
-    let valid_seconds =
-        NonZeroU32::new(args.expires.get().as_secs().try_into().unwrap_or(u32::MAX));
-    let valid_seconds = valid_seconds
-        .ok_or_else(|| CommandError::Usage("--expires must be at least 1s".to_owned()))?;
+    let valid_seconds = count_valid_seconds(args.expires)?;
     let region = args.region.clone();
     let name = args.name.clone();
     let request = InviteRequest {
@@ -29,9 +27,7 @@ pub(crate) fn invite_node(args: &InviteArgs) -> Result<(), CommandError> {
         valid_seconds,
         shield: args.shield,
     };
-    let control = Target::find(&args.target)?.control;
-    let invited: InviteResponse = runtime(1)?
-        .block_on(retry_call(async || control.post("/v1/invitations", &request).await))?;
+    let invited = create_invitation(&Target::find(&args.target)?, &request)?;
     write_result(
         &invited,
         Format::from_flag(args.target.json),
@@ -47,4 +43,17 @@ pub(crate) fn invite_node(args: &InviteArgs) -> Result<(), CommandError> {
             )
         },
     )
+}
+
+pub(crate) fn count_valid_seconds(expires: HumanDuration) -> Result<NonZeroU32, CommandError> {
+    NonZeroU32::new(expires.get().as_secs().try_into().unwrap_or(u32::MAX))
+        .ok_or_else(|| CommandError::Usage("--expires must be at least 1s".to_owned()))
+}
+
+pub(crate) fn create_invitation(
+    target: &Target,
+    request: &InviteRequest,
+) -> Result<InviteResponse, CommandError> {
+    let call = async || target.control.post("/v1/invitations", request).await;
+    Ok(runtime(1)?.block_on(retry_call(call))?)
 }

@@ -23,7 +23,7 @@ use meridian_control_wire::base_url::BaseUrl;
 use meridian_control_wire::join::{JoinRequest, JoinResponse, JoinRole, SHIELD_ROLE};
 use meridian_report::client::Client;
 
-use crate::cli::join::JoinArgs;
+use crate::cli::join::{JoinArgs, JoinOptions};
 use crate::commands::join::new_node::NewNode;
 use crate::commands::join::node_config::{Listeners, to_failure};
 use crate::commands::run::runtime;
@@ -32,12 +32,22 @@ use crate::retry::retry_call;
 
 const MAX_TOKEN_FILE: u64 = 4_096;
 
-struct Token {
+/// The token of an invitation.
+pub(crate) struct Token {
     text: String,
-    role: JoinRole,
+    pub(crate) role: JoinRole,
     /// The invitation is for an edge that is a shield.
     is_shield: bool,
     fingerprint: String,
+}
+
+impl Token {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let [role, _secret, fingerprint] = text.split('.').collect::<Vec<_>>().try_into().ok()?;
+        let is_shield = role == SHIELD_ROLE;
+        let role = if is_shield { JoinRole::Edge } else { role.parse().ok()? };
+        Some(Self { text: text.to_owned(), role, is_shield, fingerprint: fingerprint.to_owned() })
+    }
 }
 
 fn read_token(file: &Path) -> Result<Token, CommandError> {
@@ -48,27 +58,27 @@ fn read_token(file: &Path) -> Result<Token, CommandError> {
     } else {
         read_secret(file)
     };
-    let text = read.map_err(invalid)?.trim().to_owned();
-    if let [role, _secret, fingerprint] = text.split('.').collect::<Vec<_>>().as_slice()
-        && let is_shield = *role == SHIELD_ROLE
-        && let Ok(role) = if is_shield { Ok(JoinRole::Edge) } else { role.parse() }
-    {
-        return Ok(Token {
-            role,
-            is_shield,
-            fingerprint: (*fingerprint).to_owned(),
-            text: text.clone(),
-        });
-    }
-    Err(invalid("must contain only the token from `meridian invite`".to_owned()))
+    Token::parse(read.map_err(invalid)?.trim())
+        .ok_or_else(|| invalid("must contain only the token from `meridian invite`".to_owned()))
 }
 
-/// Joins a cluster in the role that the token names.
+fn parse_url(url: &str) -> Result<BaseUrl, CommandError> {
+    let base = url.parse().ok().filter(BaseUrl::is_https);
+    base.ok_or_else(|| CommandError::Usage(format!("{url}: must be https://host:port")))
+}
+
 pub(crate) fn join_cluster(args: &JoinArgs) -> Result<(), CommandError> {
-    let base = args.url.parse().ok().filter(BaseUrl::is_https);
-    let base = base
-        .ok_or_else(|| CommandError::Usage(format!("{}: must be https://host:port", args.url)))?;
-    let token = read_token(&args.token_file)?;
+    parse_url(&args.url)?; // before the wait for standard input
+    join_with_token(&args.url, read_token(&args.token_file)?, &args.options)
+}
+
+/// Joins the cluster of the replica at `url`, in the role that the token names.
+pub(crate) fn join_with_token(
+    url: &str,
+    token: Token,
+    args: &JoinOptions,
+) -> Result<(), CommandError> {
+    let base = parse_url(url)?;
     let node = NewNode::new(&args.node, token.role);
     if node.is_restart()? {
         return node.run();
@@ -98,7 +108,7 @@ pub(crate) fn join_cluster(args: &JoinArgs) -> Result<(), CommandError> {
     let request =
         JoinRequest { credentials: directory.read_credentials().map_err(to_failure)?, address };
     let trusted = ClusterCa::read(&directory.secret("ca.pem")).map_err(to_failure)?;
-    let client = Client::new(&args.url, Some(token.text))?.with_ca(trusted);
+    let client = Client::new(url, Some(token.text))?.with_ca(trusted);
     let joined: JoinResponse =
         runtime.block_on(retry_call(async || client.post("/v1/joins", &request).await))?;
     let config = node_config::render_joined(

@@ -9,13 +9,20 @@ use toml::Table;
 #[tokio::test]
 async fn a_node_listens_on_the_family_of_its_address() {
     let cluster = InitCluster::start().await;
-    let rows: [(&[&str], [&str; 2]); 3] = [
-        (&["--address", "::1"], ["[::]:80", "[::]:443"]),
+    let rows: [(&[&str], [&str; 4]); 4] = [
+        (&["--address", "::1"], ["[::]:80", "[::]:443", "[::1]:1", "https://[::1]:1"]),
         (
             &["--address", "::1", "--listen", ":81", "--https", "0.0.0.0:82"],
-            ["[::]:81", "0.0.0.0:82"],
+            ["[::]:81", "0.0.0.0:82", "[::1]:2", "https://[::1]:2"],
         ),
-        (&["--address", "127.0.0.1"], ["0.0.0.0:80", "0.0.0.0:443"]),
+        (
+            &["--address", "127.0.0.1"],
+            ["0.0.0.0:80", "0.0.0.0:443", "127.0.0.1:3", "https://127.0.0.1:3"],
+        ),
+        (
+            &["--address", "127.0.0.1", "--bind", "0.0.0.0"],
+            ["0.0.0.0:80", "0.0.0.0:443", "0.0.0.0:4", "https://127.0.0.1:4"],
+        ),
     ];
     for (index, (options, want)) in rows.into_iter().enumerate() {
         let invited = cluster.run_json(&["invite", "edge", "--region", "iad"]).await;
@@ -38,7 +45,8 @@ async fn a_node_listens_on_the_family_of_its_address() {
         let ended = Process::run(&[&join, options].concat()).await;
         assert!(ended.status.success(), "{ended:?}");
         let config: Table = fs::read_to_string(dir.join("edge.toml")).unwrap().parse().unwrap();
-        let listeners = [&config["listen"], &config["tls"]["listen"]];
+        let listeners =
+            [&config["listen"], &config["tls"]["listen"], &config["admin"], &config["admin_url"]];
         assert_eq!(listeners.map(|one| one.as_str().unwrap()), want, "{options:?}");
     }
 }

@@ -58,6 +58,7 @@ const COMMANDS: &[(&str, WithoutQuorum)] = &[
     ("node list", Refused),
     ("invite edge --region nrt --name spare", Refused),
     ("node remove invitation-2", Refused),
+    ("host invite nrt sin", Refused),
     ("certificate list", Works),
     ("backup @/backup.json", Refused),
     ("restore @/backup.json", Refused),

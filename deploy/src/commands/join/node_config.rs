@@ -1,7 +1,7 @@
 //! The configuration files of new nodes. Their paths are relative, so a directory can be moved.
 
 use std::fmt::Display;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
 use meridian_config::control::{Control, Front};
@@ -14,7 +14,7 @@ use meridian_config::units::{Address, NodeName, Region};
 use meridian_control_wire::join::{JoinResponse, JoinRole};
 use serde_json::{Map, Value, json};
 
-use crate::cli::join::{InitArgs, JoinArgs};
+use crate::cli::join::{InitArgs, JoinOptions};
 use crate::commands::run::edge_flags::read_listener;
 use crate::error::CommandError;
 
@@ -26,8 +26,9 @@ pub(crate) fn to_failure(error: impl Display) -> CommandError {
     CommandError::Failed(error.to_string())
 }
 
-/// Where clients reach an edge or a front door.
+/// Where a joining node listens. Only edges and front doors have listeners for clients.
 pub(crate) struct Listeners {
+    admin: String,
     http: SocketAddr,
     https: SocketAddr,
     public_url: Option<String>,
@@ -36,7 +37,7 @@ pub(crate) struct Listeners {
 impl Listeners {
     /// `address` is the one that the node announces.
     pub(crate) fn parse(
-        args: &JoinArgs,
+        args: &JoinOptions,
         role: JoinRole,
         address: &Address,
     ) -> Result<Self, CommandError> {
@@ -58,6 +59,7 @@ impl Listeners {
             Ok(listener)
         };
         Ok(Self {
+            admin: choose_listener(address, args.node.bind),
             http: read("--listen", args.listen.as_deref().unwrap_or(":80"))?,
             https: read("--https", args.https.as_deref().unwrap_or(":443"))?,
             public_url: args.public_url.as_ref().map(ToString::to_string),
@@ -73,14 +75,19 @@ impl Listeners {
     }
 }
 
-/// The listen address for `address`. For a host name it is `0.0.0.0`, as the name may resolve to
-/// any interface.
-fn choose_listener(address: &Address) -> String {
-    match address.as_str().rsplit_once(':') {
-        Some((_, port)) if address.as_str().parse::<SocketAddr>().is_err() => {
-            format!("{}:{port}", Ipv4Addr::UNSPECIFIED)
-        }
-        _ => address.to_string(),
+/// The host and the port of `address`.
+pub(crate) fn split_address(address: &Address) -> (&str, &str) {
+    address.as_str().rsplit_once(':').unwrap_or_default()
+}
+
+/// The listen address for `address`. For a host name it is `0.0.0.0` by default, as the name may
+/// resolve to any interface.
+pub(crate) fn choose_listener(address: &Address, bind: Option<IpAddr>) -> String {
+    let (_, port) = split_address(address);
+    let announced = address.as_str().parse().ok().map(|address: SocketAddr| address.ip());
+    match bind.or(announced).unwrap_or(Ipv4Addr::UNSPECIFIED.into()) {
+        IpAddr::V4(ip) => format!("{ip}:{port}"),
+        IpAddr::V6(ip) => format!("[{ip}]:{port}"),
     }
 }
 
@@ -122,7 +129,7 @@ pub(crate) fn render_first_replica(
     };
     let specific = json!({
         "region": args.region,
-        "listen": choose_listener(address),
+        "listen": choose_listener(address, args.node.bind),
         "data": "data",
         "encryption_key_file": ENCRYPTION_KEY,
         "replicas": [FIRST_REPLICA],
@@ -146,15 +153,16 @@ pub(crate) fn render_first_replica(
             build_token("reader", &["read"], "read-token"),
         ],
     });
-    let acme = args.email.as_deref().map(|contact| {
+    let acme = (args.email.is_some() || args.acme_directory.is_some()).then(|| {
         let directory = args.acme_directory.as_deref().unwrap_or(LETS_ENCRYPT);
         let roots = args.acme_roots.as_ref().map(|_| format!("secrets/{ACME_ROOTS}"));
         let keys = [
-            ("contact", contact),
-            ("directory", directory),
-            ("encryption_key_file", ENCRYPTION_KEY),
+            ("contact", args.email.as_deref()),
+            ("directory", Some(directory)),
+            ("encryption_key_file", Some(ENCRYPTION_KEY)),
+            ("roots", roots.as_deref()),
         ];
-        let keys = keys.into_iter().chain(roots.as_deref().map(|roots| ("roots", roots)));
+        let keys = keys.into_iter().filter_map(|(key, value)| Some((key, value?)));
         json!({"acme": keys.collect::<Value>()})
     });
     render::<Control>(&[build_common(FIRST_REPLICA), specific, acme.unwrap_or_default()])
@@ -169,10 +177,11 @@ pub(crate) fn render_joined(
 ) -> Result<String, CommandError> {
     let JoinResponse { name, region, replicas, origin_networks, .. } = joined;
     let names: Vec<_> = replicas.keys().filter(|other| *other != name).collect();
-    let serving = json!({"admin": choose_listener(address), "tls": {"listen": listeners.https}, "peers": replicas});
+    let serving =
+        json!({"admin": listeners.admin, "tls": {"listen": listeners.https}, "peers": replicas});
     match role {
         JoinRole::Edge => {
-            let host = address.as_str().rsplit_once(':').map_or("", |(host, _port)| host);
+            let (host, _) = split_address(address);
             let url = match &listeners.public_url {
                 Some(url) => url.clone(),
                 None if listeners.http.ip().is_unspecified() => {
@@ -221,7 +230,7 @@ pub(crate) fn render_joined(
         }
         JoinRole::Control => {
             let leader = joined.control_file.as_deref().unwrap_or_default();
-            render_replica(leader, name, region, address, replicas)
+            render_replica(leader, name, region, address, &listeners.admin, replicas)
         }
     }
 }
@@ -232,6 +241,7 @@ pub(crate) fn render_replica(
     name: &NodeName,
     region: &Region,
     address: &Address,
+    listen: &str,
     others: &Peers,
 ) -> Result<String, CommandError> {
     // The new replica goes last, because the first replica in the list bootstraps a new cluster.
@@ -241,7 +251,7 @@ pub(crate) fn render_replica(
     let specific = json!({
         "name": name,
         "region": region,
-        "listen": choose_listener(address),
+        "listen": listen,
         "data": "data",
         "replicas": names,
         "peers": peers,
