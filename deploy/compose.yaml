@@ -11,6 +11,8 @@
 #   MERIDIAN_ORIGIN_TLS   true: edges ask the origin over TLS. Default: false.
 #   MERIDIAN_ORIGIN_NETWORK   the network that origins of `meridian site put` may be in. Default: public.
 # deploy/config shows the environment variables of each node.
+#
+# No service waits for the health of another. Edges and front doors start from their saved state.
 
 x-node: &node
   image: ${MERIDIAN_IMAGE:-localhost/meridian}
@@ -35,11 +37,6 @@ x-edge: &edge
   mem_limit: 768m
   cpus: 2
   secrets: [edge-token, admin-token, read-token, ca.pem, edge.pem, edge.key]
-  depends_on:
-    origin-1: {condition: service_healthy}
-    control-1: {condition: service_healthy}
-    control-2: {condition: service_healthy}
-    control-3: {condition: service_healthy}
 
 x-front: &front
   <<: *node
@@ -51,11 +48,7 @@ x-front: &front
     HOLDER: /data/holder
     TRUST_FROM: "${MERIDIAN_TRUST_FROM:-true}" # clients are on this machine
   secrets: [admin-token, read-token, ca.pem, front.pem, front.key]
-  depends_on:
-    front: {condition: service_started}
-    iad-1: {condition: service_healthy}
-    fra-1: {condition: service_healthy}
-    nrt-1: {condition: service_healthy}
+  depends_on: [front]
   networks: [clients, front]
   volumes: ["./config:/etc/meridian:ro", "front:/data"]
 

@@ -3,6 +3,8 @@
 #   ../build-image && ../prepare
 #   cp example.env .env             # then set ORIGIN and DOMAIN
 #   docker compose up --detach
+#
+# No service waits for the health of another. Edges and front doors start from their saved state.
 
 x-node: &node
   image: ${MERIDIAN_IMAGE:-localhost/meridian}
@@ -14,7 +16,7 @@ x-node: &node
   mem_limit: 256m
   stop_grace_period: 35s # above an edge's handover_timeout plus drain_timeout
   logging: {driver: json-file, options: {max-size: 10m, max-file: "3"}}
-  healthcheck: {interval: 5s, timeout: 20s, retries: 12} # on a busy host, `up` waits instead of failing
+  healthcheck: {interval: 5s, timeout: 20s, retries: 12} # for ../restart, which also waits on a busy host
   networks: [cluster]
   volumes: [&config "./config:/etc/meridian:ro"]
 
@@ -39,10 +41,6 @@ x-edge: &edge
   secrets: [edge-token, admin-token, read-token, node-secret, encryption-key, ca.pem, edge.pem, edge.key]
   networks: [cluster, origin]
   extra_hosts: ["host.docker.internal:host-gateway"]
-  depends_on:
-    control-1: &healthy {condition: service_healthy}
-    control-2: *healthy
-    control-3: *healthy
 
 x-front: &front
   <<: *node
@@ -63,7 +61,7 @@ x-front: &front
     - {source: local-ca.pem, target: /run/secrets/local-ca/ca.pem}
     - {source: local-ca.key, target: /run/secrets/local-ca/ca.key}
   volumes: [*config, "front:/data"]
-  depends_on: {front: {condition: service_started}, iad-1: *healthy, fra-1: *healthy, nrt-1: *healthy}
+  depends_on: [front]
 
 services:
   control-1:
@@ -99,9 +97,10 @@ services:
     stop_grace_period: 135s # its volume is deleted, so all of the cache must move back
     volumes: [*config, /data]
 
-  # Keeps the ports open while a front door restarts.
+  # Keeps the ports open while the front doors restart, so that visitors wait instead of failing. It reads nothing from them.
   front:
     <<: *node
+    image: ${HOLDER_IMAGE:-localhost/meridian-holder} # ../prepare sets this name once, so a new image does not replace it
     command: [hold, /data/holder]
     healthcheck: {disable: true}
     ports: ["${BIND:-0.0.0.0}:${HTTP_PORT:-80}:8080", "${BIND:-0.0.0.0}:${HTTPS_PORT:-443}:8443"]
@@ -113,10 +112,10 @@ services:
     <<: *front
     environment: {<<: *front-environment, NAME: front-2}
 
-  # Applies config/site.toml at each `up`, then exits. It waits for the front doors, which answer the CA's challenge.
+  # Applies config/site.toml at each `up`, then exits. It waits for a majority of the replicas and one edge.
   site:
     <<: *node
-    command: [site, put, app, /etc/meridian/site.toml, --home=config/site.toml]
+    command: [site, put, app, /etc/meridian/site.toml, --home=config/site.toml, --timeout=2m]
     restart: "no"
     healthcheck: {disable: true}
     environment:
@@ -126,7 +125,7 @@ services:
       CERTIFICATE: ${CERTIFICATE:-acme}
       PRESERVE_HOST: ${PRESERVE_HOST:-true}
     secrets: [token, admin-token, ca.pem]
-    depends_on: {front-1: *healthy, front-2: *healthy}
+    depends_on: [control-1, control-2, control-3, iad-1, fra-1, nrt-1, front-1, front-2]
 
   # Also runs commands: docker compose exec console /meridian status
   console:

@@ -6,7 +6,7 @@ import subprocess
 import sys
 from contextlib import ExitStack
 
-from commands import MERIDIAN, copy_scripts, run
+from commands import MERIDIAN, attempt, copy_scripts, run
 from containers import ECHO, IMAGE, build_image, fetch, open_project
 from support import wait_until
 
@@ -46,5 +46,5 @@ with copy_scripts() as folder, ExitStack() as stack:
     start_origin(stack)
     with open_project("--file", folder / "compose.yaml") as compose:
         run(*compose, "up", "--detach")
+        wait_until("all nodes", lambda: "10 of 10 nodes ready." in attempt(MERIDIAN, "status").stdout)
         check_origin(folder)
-        wait_until("both front doors", lambda: "No problems, 10 of 10 nodes ready." in run(MERIDIAN, "status"))
