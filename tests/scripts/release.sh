@@ -2,7 +2,7 @@
 # The parts of `tests/run --release`: what CI does not run. Keep each under an hour on two cores, with its builds.
 
 release_parts=(tests tls acme etcd interop profile-release profile-dist install from-a0efdb4d applications logins deployments swaps
-    kubernetes kubernetes-options seed-{2..6} simulation-{1..4} soak platforms)
+    hosts kubernetes kubernetes-options seed-{2..6} simulation-{1..4} soak platforms)
 
 # Upgrades a running cluster of a released commit, under load.
 upgrade_release() { # COMMIT
@@ -161,6 +161,11 @@ run_release_part() { # PART
         swaps)
             require_program
             step 'Compose with swapped addresses' tests/packaging/deployments/run --install swaps
+            ;;
+        hosts)
+            require_program
+            step 'Compose upgrades' tests/packaging/deployments/run --install upgrade
+            step 'Compose on three hosts' tests/packaging/deployments/run --install hosts
             ;;
         kubernetes)
             step 'Kubernetes' tests/packaging/kubernetes/run --install install sites image image-without-dns-cache \

@@ -1,0 +1,160 @@
+"""deploy/host.yaml on three hosts, as the guide describes it: upgrades, a damaged replica, lost hosts and deploys."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+from collections import Counter
+from pathlib import Path
+
+from commands import create_certificate
+from containers import fetch
+from machines import FOLDER, OUTSIDE, Host, create_network, install_image
+from support import wait_until
+from visitors import DOMAIN, PAGES, Application, Visitors
+
+MANUAL = "".join(Path("deploy/manual", page).read_text() for page in ["start/multi-region.md", "operate/containers.md"])
+DEFAULT_SITE = Path("deploy/app/config/site.toml").read_text()
+REGIONS = ["iad", "fra", "nrt"]
+SERVICES = ["edge", "control", "setup", "console"]
+
+
+def start_authority() -> Path:
+    """Starts pebble, for which the domain points at the first host. Returns the file with its root certificate."""
+    chain, key = create_certificate(FOLDER, "pebble")
+    (FOLDER / "pebble.json").write_text(json.dumps({"pebble": {
+        "listenAddress": f"{OUTSIDE}:14000", "managementListenAddress": f"{OUTSIDE}:15000",
+        "httpPort": 80, "tlsPort": 443, "certificate": str(chain), "privateKey": str(key),
+    }}))
+    dns = ["-dns01", "127.0.0.1:8053", "-defaultIPv4", "10.0.0.1", "-defaultIPv6", "", "-management", "127.0.0.1:8055"]
+    environment = os.environ | {"PEBBLE_VA_NOSLEEP": "1", "PEBBLE_WFE_NONCEREJECT": "0"}
+    for command in [["pebble-challtestsrv", *dns, "-http01", "", "-https01", "", "-tlsalpn01", ""],
+                    ["pebble", "-config", FOLDER / "pebble.json", "-dnsserver", "127.0.0.1:8053"]]:
+        subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    options = ["--cacert", chain, "--connect-to", f"::{OUTSIDE}:"]
+    roots = FOLDER / "roots.pem"
+    roots.write_text(wait_until("pebble", lambda: fetch("https://pebble:15000/roots/0", *options).body))
+    return roots
+
+
+def install_files(host: Host) -> None:
+    """The one file of the guide, and what makes a replica use the test's CA."""
+    shutil.copy("deploy/host.yaml", host.directory / "compose.yaml")
+    host.environment["ACME_DIRECTORY"] = "https://pebble:14000/dir"
+    (host.directory / "compose.override.yaml").write_text(json.dumps({"services": {"control": {
+        "environment": {"SSL_CERT_FILE": "/pebble.pem"}, "volumes": [f"{FOLDER}/pebble.pem:/pebble.pem:ro"],
+        "extra_hosts": [f"pebble:{OUTSIDE}"],
+    }}}))
+
+
+def follow_guide(hosts: list[Host], heading: str) -> Counter[Host]:
+    """Runs the first commands after `heading` as they are written. Returns how many each host has run."""
+    block = re.search(rf"(?s)\n#+ {heading}\n.*?```sh\n(.*?)```", MANUAL)
+    assert block, heading
+    counts: Counter[Host] = Counter()
+    host, invitations = hosts[0], []
+    for line in block[1].splitlines():
+        if line.startswith("# host "):
+            host = hosts[int(line.split()[2]) - 1]
+            continue
+        if "JOIN=" in line:
+            printed = invitations.pop(0)
+            assert re.sub(r"JOIN=\S+", "JOIN=TOKEN", printed) == line, line
+            line = printed
+        output = host.run(line)
+        if "host invite" in line:
+            invitations = output.splitlines()
+        counts[host] += 1
+    return counts
+
+
+def wait_for_cluster(host: Host) -> None:
+    def is_complete() -> bool:
+        listed = host.attempt("docker compose exec console /meridian node list --json").stdout
+        states = sorted(node["state"] for node in json.loads(listed or '{"nodes": []}')["nodes"])
+        return states == ["follower"] * 2 + ["healthy"] * 3 + ["leader"]
+    wait_until("three replicas and three edges", is_complete)
+    wait_until("no problems", lambda: host.attempt("docker compose exec console /meridian status --check").returncode == 0)
+
+
+def expect_refusal(host: Host, variables: str, reason: str) -> None:
+    result = host.attempt(f"{variables} docker compose up --detach")
+    log = host.run("docker compose logs setup")
+    assert result.returncode != 0 and reason in log, (result, log)
+
+
+def check_setup(hosts: list[Host], visitors: Visitors) -> None:
+    expect_refusal(hosts[1], "REGION=fra", "or JOIN for another")
+    counts = follow_guide(hosts, "Several hosts")
+    assert max(counts.values()) <= 3, counts
+    for host, region in zip(hosts, REGIONS, strict=True):
+        wait_until(f"a hit in {region}", lambda host=host, region=region: f"{region}-1; hit" in visitors.fetch(host, "/").cache)
+        wait_for_cluster(host)
+    print(f"three regions serve HTTPS after {', '.join(str(counts[host]) for host in hosts)} commands on their hosts")
+
+
+def check_upgrades(hosts: list[Host], visitors: Visitors, remark: str = "") -> None:
+    for host in hosts:
+        host.build_release()
+        with visitors.measure(f"upgrade {host}{remark}", may_fail=host):
+            host.upgrade(*SERVICES)
+        assert "; hit" in visitors.fetch(host, "/").cache, "only the disk has this page"
+
+
+def check_damaged_replica(hosts: list[Host], visitors: Visitors) -> None:
+    """It is the replica of the host that applies the site. While another host is upgraded, there is no majority."""
+    first = hosts[0]
+    first.damage_replica("control", "data")
+    (first.directory / "config/site.toml").write_text(f'{DEFAULT_SITE}[[rule]]\nwhen.path = "/old"\nrespond.status = 410\n')
+    check_upgrades(hosts, visitors, " with a damaged replica")
+    assert first.count_restarts("control") > 0
+    for host in hosts:
+        wait_until(f"the edited site at {host}", lambda host=host: visitors.fetch(host, "/old").status == 410)
+    with visitors.measure("replace the damaged replica"):
+        follow_guide(hosts, "Replace a replica")
+        wait_for_cluster(first)
+
+
+def deploy_application(operator: Host, visitors: Visitors) -> None:
+    application = visitors.application
+    application.deploy()
+    # A purge fails while the replicas elect a leader.
+    wait_until("a leader", lambda: operator.attempt("docker compose exec console /meridian site list").returncode == 0)
+    assert any(visitors.fetch(operator, f"/page/{page}").body.startswith(f"{application.min_version} ") for page in range(PAGES))
+    operator.run_meridian("purge --all --wait effective --timeout 60s")
+    application.min_version = application.version
+
+
+def check_lost_hosts(hosts: list[Host], visitors: Visitors) -> None:
+    """A host must not come back with pages that were purged meanwhile."""
+    for host, operator in zip(hosts, hosts[1:] + hosts[:1], strict=True):
+        with visitors.measure(f"kill {host}, deploy, purge, boot it", may_fail=host):
+            host.kill()
+            deploy_application(operator, visitors)
+            host.boot()
+        wait_for_cluster(host)
+
+
+def main() -> None:
+    create_network()
+    hosts = [Host(number) for number in [1, 2, 3]]
+    visitors = Visitors(hosts, Application(), start_authority())
+    install_image(hosts)
+    for host in hosts:
+        install_files(host)
+    try:
+        check_setup(hosts, visitors)
+        check_upgrades(hosts, visitors)
+        check_damaged_replica(hosts, visitors)
+        with visitors.measure("deploy and purge"):
+            deploy_application(hosts[2], visitors)
+        check_lost_hosts(hosts, visitors)
+    except Exception:
+        for host in hosts:
+            host.print_logs()
+        raise
+    print(f"none of {visitors.pages} pages of {DOMAIN} was wrong")
+
+
+main()
