@@ -172,6 +172,24 @@ pub struct PageSummary {
     pub share: Option<f64>,
     /// The regions, with shares of the requests for pages.
     pub regions: Vec<RegionRow>,
+    /// Each of them, by URL.
+    pub list: Vec<PageRow>,
+}
+
+/// One page at all edges that have checked it.
+#[derive(Debug, Clone, Serialize, JsonSchema)]
+#[schemars(rename = "OutagePage")]
+pub struct PageRow {
+    /// Its URL.
+    pub url: String,
+    /// Whether it survives at all of them.
+    pub survives: bool,
+    /// It is not known to survive, but not known to fail either.
+    pub is_unknown: bool,
+    /// The regions in which it does not survive.
+    pub regions: BTreeSet<String>,
+    /// Why not, in one of those regions.
+    pub summary: Option<String>,
 }
 
 /// The shares that one region answers; `null` if it has no requests.

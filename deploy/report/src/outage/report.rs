@@ -14,7 +14,8 @@ use crate::outage::advice::{
 use crate::outage::survey::{EdgeFindings, Findings, survey_edges};
 use crate::outage::views::{PageViews, may_be_view};
 use crate::outage::{
-    EdgeApi, Failure, IncompletePage, Options, PageSummary, RegionRow, Report, UrlRow, WeightedUrl,
+    EdgeApi, Failure, IncompletePage, Options, PageRow, PageSummary, RegionRow, Report, UrlRow,
+    WeightedUrl,
 };
 use crate::traffic::compute_share;
 
@@ -69,8 +70,7 @@ struct Totals<'v> {
     views: PageViews<'v>,
     requests: BTreeMap<&'v str, Counts>,
     page_requests: BTreeMap<&'v str, Counts>,
-    /// Whether each page survives everywhere.
-    pages: BTreeMap<&'v str, bool>,
+    pages: BTreeMap<&'v str, PageRow>,
     groups: BTreeMap<Cause<'v>, Group<'v>>,
     /// By site.
     needs: BTreeMap<Option<&'v str>, RuleNeeds>,
@@ -138,15 +138,36 @@ impl<'v> Totals<'v> {
             reason: main.map(|part| find_reason(part, after)).unwrap_or_default(),
         };
         if row.is_page {
-            *self.pages.entry(page).or_insert(true) &= row.survives;
+            self.add_page(page, &row);
         }
         row
+    }
+
+    fn add_page(&mut self, url: &'v str, row: &UrlRow) {
+        let page = self.pages.entry(url).or_insert_with(|| PageRow {
+            url: url.to_owned(),
+            survives: true,
+            is_unknown: false,
+            regions: BTreeSet::new(),
+            summary: None,
+        });
+        if row.survives {
+            return;
+        }
+        // A certain failure replaces an unknown result.
+        if page.survives || page.is_unknown {
+            page.is_unknown = row.reason.is_unknown();
+            page.summary = Some(summarize_failure(&row.reason, None));
+        }
+        page.survives = false;
+        page.regions.insert(row.region.clone());
     }
 
     fn summarize_pages(&self) -> PageSummary {
         PageSummary {
             checked: self.pages.len(),
-            surviving: self.pages.values().filter(|survives| **survives).count(),
+            surviving: self.pages.values().filter(|page| page.survives).count(),
+            list: self.pages.values().cloned().collect(),
             share: compute_total_share(&self.page_requests),
             regions: self
                 .page_requests
@@ -207,7 +228,8 @@ fn summarize_findings(findings: Findings, options: &Options) -> Report {
     let verdicts = findings.edges.iter().flat_map(|edge| &edge.verdicts);
     let drained = options.registry.iter().filter(|edge| edge.intent == Intent::Drained);
     let mut incomplete_pages = list_incomplete_pages(&findings.edges, after);
-    incomplete_pages.retain(|page| totals.pages.get(page.url.as_str()) != Some(&false));
+    incomplete_pages
+        .retain(|page| totals.pages.get(page.url.as_str()).is_none_or(|row| row.survives));
     Report {
         site: options.site.clone(),
         after_seconds: after,

@@ -214,6 +214,8 @@ async fn a_page_whose_requests_all_fail_is_not_incomplete() {
     let report = build_report(&edges, Options::default()).await;
     let incomplete = Vec::from_iter(report.incomplete_pages.iter().map(|page| page.url.as_str()));
     assert_eq!((report.pages.surviving, incomplete), (1, vec!["/served"]));
+    let listed = report.pages.list.iter().map(|page| (page.url.as_str(), page.survives));
+    assert_eq!(Vec::from_iter(listed), [("/failing", false), ("/served", true)]);
 }
 
 #[test]
