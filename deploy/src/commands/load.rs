@@ -174,22 +174,24 @@ fn run_test(args: &LoadRunArgs) -> Result<(), CommandError> {
     report.failed_thresholds = thresholds.list_failures(&report);
     let document = describe_run(&report);
     print_report(&report, &document, args.target.json, args.details, args.report.as_deref())?;
-    check_report(&report)
+    check_report(&report, args.steps)
 }
 
 /// Fails if no request of the run succeeded, visitors reached no page, or a threshold failed.
-fn check_report(report: &Report) -> Result<(), CommandError> {
+fn check_report(report: &Report, is_for_console: bool) -> Result<(), CommandError> {
     if report.total.requests > 0 && report.total.served == 0 {
         let text = format!("none of {} requests succeeded", report.total.requests);
         return Err(CommandError::Failed(text));
     }
     let stranded = report.visitors.as_ref().filter(|visitors| visitors.page_views == 0);
     if let Some(visitors) = stranded {
-        let cause = visitors.redirect.as_ref().map(|url| {
-            format!(
-                ": / redirects to {url:?}. Name that address with --target, or its host with --host"
-            )
-        });
+        let advice = if is_for_console {
+            "If that is one of your sites, enter its host"
+        } else {
+            "Name that address with --target, or its host with --host"
+        };
+        let cause = visitors.redirect.as_ref();
+        let cause = cause.map(|url| format!(": / redirects to {url:?}. {advice}"));
         return Err(CommandError::Failed(format!(
             "no visitor reached a page{}",
             cause.unwrap_or_default()

@@ -66,6 +66,10 @@ pub(super) async fn discover_paths(
     if args.find_list_option().is_none() {
         return Ok(None);
     }
+    if args.steps {
+        let text = "Nothing is cached yet, and the site has no sitemap: send visitors instead.";
+        return Err(CommandError::Usage(text.to_owned())); // the console has no options for files
+    }
     let cause = if admins.is_empty() {
         ""
     } else {
