@@ -424,6 +424,7 @@ mod tests {
             role: "edge",
             region: Some(format!("region{n:03}")),
             state: NodeState::Unreachable,
+            drained: false,
             url: "http://198.51.100.100:50000".to_owned(),
             admin: Some("http://198.51.100.100:50001".to_owned()),
         };

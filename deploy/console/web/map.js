@@ -1,10 +1,11 @@
 // The overview: key figures, and the map of where requests are answered. A hit stays with its region, a miss travels to the origin.
 // Each region's meridian leaves the map and becomes the line that its figures hang from.
 
+import { describeDrain, listRegionSteps } from "./drains.js";
 import { animate, calm, crosses, dots, h, many, ms, percent, s } from "./draw.js";
 import { RATIO_SECONDS, course, edgesOf, isDown, names, share, total } from "./figures.js";
 import { LAND } from "./land.js";
-import { at, live, on, send } from "./live.js";
+import { live, on, send } from "./live.js";
 import { createSummary, drawAlarm, findOriginAlarm, findRegionAlarms, hasFailingLink } from "./map-health.js";
 import { action, item, menu, quoted } from "./parts.js";
 import { formatErrorRate, formatRate, hasManyErrors } from "./stats.js";
@@ -57,13 +58,10 @@ function unit(rate, now) {
 }
 
 function regionMenu(region, told) {
-  const { region: code, city, cut, intent } = live.cluster.regions.find(({ region: one }) => one === region.region) ?? region;
-  const name = quoted(code), drained = intent === "drained";
-  const intend = (state) => send("PUT", at("control", `v1/regions/${encodeURIComponent(code)}/intent`), { state });
+  const { region: code, city, cut } = live.cluster.regions.find(({ region: one }) => one === region.region) ?? region;
+  const name = quoted(code);
   return [
-    drained
-      ? item("Undrain: accept clients again", `meridian region ${name} undrain`, { told, click: () => intend("active") })
-      : item("Drain: no new clients", `meridian region ${name} drain`, { told, click: () => intend("drained") }),
+    ...listRegionSteps(code).map(({ text, command, click }) => item(text, command, { told, click })),
     cut
       ? item("Heal the network", "meridian net heal", { told, click: () => send("DELETE", "/v1/cuts") })
       : item(`Cut ${city || code} off`, `meridian net cut ${name} rest`, {
@@ -88,7 +86,7 @@ function column(region, roomy, ask) {
     again = again === null && kind === "miss" ? path : null;
     button.textContent = again ? "Request it again" : "Request a new page";
     told.title = says;
-    told.replaceChildren({ hit: "From the cache: ", miss: "From the origin: ", fail: `✕ ${status} after ` }[kind], h("b", { class: kind }, ms(took)));
+    told.replaceChildren(status >= 300 && kind !== "fail" ? `Status ${status} after ` : { hit: "From the cache: ", miss: "From the origin: ", fail: `✕ ${status} after ` }[kind], h("b", { class: kind }, ms(took)));
   };
   const command = () => `curl -si ${quoted(`${live.cluster?.site ?? ""}${again ?? "/"}`)} -H 'Meridian-From: ${code}'`;
   const button = action("Request a new page", { click, told, command });
@@ -101,8 +99,9 @@ function column(region, roomy, ask) {
     [ratio.textContent, meaning.textContent] = isOut ? ["Down", ""]
       : hasManyErrors(recent) ? [formatErrorRate(recent.errors, recent.requests), "errors"] : [percent(share(recent)), "hits"];
     ratio.classList.toggle("fail", isOut || hasManyErrors(recent));
-    pace.textContent = now.cut ? "cut off from the others" : now.intent === "drained" ? "drained: no new clients" : `${formatRate(last.requests / 10)} requests/s`;
-    alarms.replaceChildren(...found.slice(0, MAX_ALARMS).map(({ severity, text }) => h("li", { "data-tone": severity }, text)),
+    pace.textContent = `${formatRate(last.requests / 10)} requests/s`;
+    alarms.replaceChildren(...[now.cut && "cut off from the others", describeDrain(code)].filter(Boolean).map((text) => h("li", {}, text)),
+      ...found.slice(0, MAX_ALARMS).map(({ severity, text }) => h("li", { "data-tone": severity }, text)),
       found.length > MAX_ALARMS ? h("li", {}, `and ${found.length - MAX_ALARMS} more`) : "");
     edges.replaceChildren(many(nodes.length, "edge"), ...(sick.length ? [h("b", { class: "fail" }, `, ${sick.length} down`)] : []));
     const drawn = minute(seconds);
@@ -187,7 +186,7 @@ export function mapPage(page, { signal }) {
     for (const one of regions) {
       const now = live.cluster.regions.find(({ region }) => region === one.code), nodes = edgesOf(one.code);
       one.column.show(now);
-      const off = now.cut ? " cut" : now.intent === "drained" || (nodes.length && nodes.every(isDown)) ? " off" : "";
+      const off = now.cut ? " cut" : nodes.length && nodes.every((node) => node.drained || isDown(node)) ? " off" : "";
       one.mark?.setAttribute("class", `spot${off}`);
       one.route?.setAttribute("class", `route${hasFailingLink(one.code) ? " failing" : off}`);
     }

@@ -80,6 +80,7 @@ mod tests {
             role: "edge",
             region: Some("fra".to_owned()),
             state,
+            drained: false,
             url: String::new(),
             admin: None,
         };

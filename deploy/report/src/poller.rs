@@ -17,7 +17,7 @@ use meridian_config::shared::Scope;
 use meridian_control_node::tasks::Tasks;
 use meridian_control_wire::edge_status::EdgeStatus;
 use meridian_control_wire::replica_status::ReplicaStatus;
-use meridian_control_wire::{EdgeState, EdgeView, Edges};
+use meridian_control_wire::{EdgeState, EdgeView, Edges, Intent, Regions};
 use meridian_links::view::Cuts;
 use serde::Deserialize;
 
@@ -43,6 +43,8 @@ pub(crate) struct ClusterSnapshot {
     pub(crate) replicas: BTreeMap<String, ReplicaStatus>,
     /// The control plane's view of the edges, by name.
     pub(crate) edges: BTreeMap<String, EdgeView>,
+    /// The regions that are drained as a whole. An edge has the same intent if it alone is drained.
+    pub(crate) drained_regions: BTreeSet<String>,
     /// The edges that were polled directly.
     pub(crate) probed: BTreeMap<String, EdgeProbe>,
     pub(crate) cuts: Cuts,
@@ -64,7 +66,8 @@ pub(crate) enum EdgeProbe {
 /// The result of one request of a round.
 enum PollResult {
     Replica(String, Option<Box<ReplicaStatus>>),
-    Registry(String, Option<Edges>),
+    /// The edges that a replica knows, and its drained regions.
+    Registry(String, Option<(Edges, BTreeSet<String>)>),
     Edge(String, EdgeProbe),
     Origin(String, Option<usize>),
     Cuts(Option<Cuts>),
@@ -108,6 +111,7 @@ impl ClusterPoller {
         let mut tasks = self.spawn_requests();
         let mut replicas = BTreeMap::new();
         let mut registries = BTreeMap::new();
+        let mut drains = BTreeMap::new();
         (self.snapshot.probed, self.snapshot.faults) = (BTreeMap::new(), BTreeMap::new());
         while let Some(result) = tasks.join_next().await {
             match result {
@@ -116,7 +120,8 @@ impl ClusterPoller {
                     replicas.insert(identity.0.clone(), *status);
                     self.names.insert(url, identity);
                 }
-                Ok(PollResult::Registry(name, Some(edges))) => {
+                Ok(PollResult::Registry(name, Some((edges, drained)))) => {
+                    drains.insert(name.clone(), drained);
                     registries.insert(name, edges);
                 }
                 Ok(PollResult::Edge(name, probe)) => {
@@ -141,6 +146,10 @@ impl ClusterPoller {
         self.snapshot.replicas = replicas;
         if !registries.is_empty() {
             let leader = self.snapshot.leader().map(|leader| leader.name.to_string());
+            // From the same replica as the intents of the edges.
+            let drained = leader.as_ref().and_then(|leader| drains.remove(leader));
+            let drained = drained.or_else(|| drains.into_values().next());
+            self.snapshot.drained_regions = drained.unwrap_or_default();
             self.snapshot.edges = merge_registries(leader.as_deref(), registries);
         }
         self.snapshot.cluster = Arc::new(self.resolve_cluster());
@@ -230,7 +239,17 @@ async fn poll_replica(client: Client, url: String) -> PollResult {
 }
 
 async fn poll_registry(client: Client, name: String) -> PollResult {
-    PollResult::Registry(name, client.get_local("/v1/edges").await.ok())
+    PollResult::Registry(name, fetch_registry(&client).await)
+}
+
+async fn fetch_registry(client: &Client) -> Option<(Edges, BTreeSet<String>)> {
+    let edges: Edges = client.get_local("/v1/edges").await.ok()?;
+    if edges.edges.iter().all(|edge| edge.intent == Intent::Active) {
+        return Some((edges, BTreeSet::new()));
+    }
+    let Regions { regions } = client.get_local("/v1/regions").await.ok()?;
+    let drained = regions.iter().filter(|view| view.intent == Intent::Drained);
+    Some((edges, drained.map(|view| view.region.to_string()).collect()))
 }
 
 async fn poll_edge(client: Client, name: String) -> PollResult {

@@ -57,7 +57,7 @@ pub struct RegionView {
     pub spot: GeoLocation,
     /// `healthy`, `degraded` or `down`, depending on how many of its edges are up.
     pub state: &'static str,
-    /// `active` or `drained`.
+    /// `active` or `drained`. An active region may have drained edges.
     pub intent: &'static str,
     /// All links to other regions are cut.
     pub cut: bool,
@@ -74,6 +74,9 @@ pub struct NodeView {
     pub region: Option<String>,
     /// Its state.
     pub state: NodeState,
+    /// It is an edge that is drained, alone or with its region.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub drained: bool,
     /// The URL for clients.
     pub url: String,
     /// The URL of its API.
@@ -219,6 +222,8 @@ fn node_view(snapshot: &ClusterSnapshot, node: &Node) -> NodeView {
         role: node.role.as_str(),
         region: node.region.clone(),
         state,
+        drained: node.role == Role::Edge
+            && snapshot.edges.get(&node.name).is_some_and(|view| view.intent == Intent::Drained),
         url: node.url.clone(),
         admin: node.api.clone().filter(|_| node.role != Role::Front),
     }
@@ -260,6 +265,7 @@ fn region_views(
         let is_up =
             |node: &&&NodeView| matches!(node.state, NodeState::Healthy | NodeState::Draining);
         let view = snapshot.edges.get(&node.name);
+        let is_drained = snapshot.drained_regions.contains(region);
         regions.push(RegionView {
             region: region.clone(),
             spot: locate_region(region, view),
@@ -268,7 +274,7 @@ fn region_views(
                 some if some < edges.len() => "degraded",
                 _ => "healthy",
             },
-            intent: view.map(|view| view.intent).unwrap_or_default().as_str(),
+            intent: if is_drained { Intent::Drained } else { Intent::Active }.as_str(),
             cut: cut.contains(region.as_str()),
         });
     }

@@ -156,7 +156,15 @@ mod tests {
 
     fn edge(name: &str, state: NodeState) -> NodeView {
         let (name, region) = (name.to_owned(), Some("fra".to_owned()));
-        NodeView { name, role: "edge", region, state, url: String::new(), admin: None }
+        NodeView {
+            name,
+            role: "edge",
+            region,
+            state,
+            drained: false,
+            url: String::new(),
+            admin: None,
+        }
     }
 
     #[test]
