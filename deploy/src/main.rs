@@ -4,7 +4,7 @@
 //! - [`target`] the cluster or edge that a command addresses · [`discovery`] finds a running one ·
 //!   [`cluster`] its description · [`topology`] its nodes, for reports
 //! - [`retry`] repeats calls to it · [`command_trace`] traces them
-//! - [`url_input`] URLs as people type them · [`url_list`] files of them
+//! - [`url_list`] files of URLs
 //! - [`reachable`] the address of a listener for others
 //! - [`local_authority`] certificates for `localhost`
 //! - [`telemetry`] the log of a node · [`service_manager`] notifies systemd
@@ -30,7 +30,6 @@ mod table;
 mod target;
 mod telemetry;
 mod topology;
-mod url_input;
 mod url_list;
 
 use std::process::ExitCode;

@@ -4,7 +4,7 @@
 use meridian_config::shared::Scope;
 use meridian_control_node::problem::Problem;
 use meridian_control_wire::steering::{QueryPolicies, SiteQuery};
-use meridian_control_wire::typed_selector::list_readings;
+use meridian_report::url_input::parse_url;
 
 use crate::edge_traffic::bad_query;
 use crate::nodes::Nodes;
@@ -34,9 +34,9 @@ fn select_host(sites: &[SiteQuery]) -> Option<String> {
 
 /// Reads a URL as commands do, and gives a path the host of [`find_site_host`].
 pub(crate) async fn complete_url(nodes: &Nodes, text: &str) -> Result<String, Problem> {
-    let url = list_readings(text).map_err(bad_query)?.into_iter().next().unwrap_or_default();
+    let url = parse_url(text).map_err(bad_query)?;
     if !url.starts_with('/') {
-        return Ok(if url.contains("://") { url } else { format!("http://{url}") });
+        return Ok(url);
     }
     Ok(match find_site_host(nodes).await {
         Some(host) => format!("http://{host}{url}"),

@@ -7,7 +7,7 @@
 //! - [`mod@watch`] samples the cluster each second: `poller` polls the nodes · [`view`] their state ·
 //!   [`request_rates`] requests per second · [`changes`] state changes
 //! - [`cluster`] the topology · [`edges`] calls all edges · [`client`] calls one node · [`memo`] shares
-//!   recent results · [`text`] quotes and rounds
+//!   recent results · [`text`] quotes and rounds · [`url_input`] URLs as people type them
 //!
 //! Nothing here prints, or knows how a command finds its cluster.
 
@@ -26,5 +26,6 @@ pub mod sites;
 pub mod status;
 pub mod text;
 pub mod traffic;
+pub mod url_input;
 pub mod view;
 pub mod watch;

@@ -12,6 +12,7 @@ use meridian_report::explain::wording::{
     describe_next, describe_purges, describe_selectors, describe_uncached, name_outcome,
 };
 use meridian_report::explain::{Explanations, explain_url};
+use meridian_report::url_input;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -24,7 +25,6 @@ use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_result};
 use crate::target::Target;
 use crate::target::single_edge::SingleEdge;
-use crate::url_input;
 
 /// Queries the edges and prints their responses.
 pub(crate) fn explain(args: &ExplainArgs) -> Result<(), CommandError> {

@@ -20,6 +20,7 @@ use meridian_control_wire::seed::{
 };
 use meridian_load::catalogue::list_origin;
 use meridian_report::outage::hosts::describe_unvisited_hosts;
+use meridian_report::url_input;
 use tokio::task::LocalSet;
 use tokio::time::timeout;
 
@@ -34,7 +35,7 @@ use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_result};
 use crate::table::Table;
 use crate::target::Target;
-use crate::{url_input, url_list};
+use crate::url_list;
 
 /// Max failures and differences in the text output.
 const MAX_LISTED: usize = 10;

@@ -13,6 +13,7 @@ use meridian_edge_access::signature::in_path::{add_signature, check_directory};
 use meridian_edge_access::signature::{
     Grant, extract_from_query, remove_parameter, sign as signature,
 };
+use meridian_report::url_input;
 use serde::Serialize;
 
 use crate::cli::access::SignArgs;
@@ -21,7 +22,6 @@ use crate::commands::run::runtime;
 use crate::error::{CommandError, error_chain};
 use crate::output::{Format, print_notice, write_result};
 use crate::target::Target;
-use crate::url_input;
 
 /// Min key length, as for `signed.keys`: a client with a signed URL could brute-force a shorter
 /// key.

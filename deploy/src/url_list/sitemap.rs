@@ -2,11 +2,11 @@
 
 use meridian_config::rows::MAX_ROW_SIZE;
 use meridian_control_wire::seed::SeedUrl;
+use meridian_report::url_input;
 use quick_xml::Reader;
 use quick_xml::escape::resolve_predefined_entity;
 use quick_xml::events::Event;
 
-use crate::url_input;
 use crate::url_list::parsed::{MAX_URLS, UrlList};
 
 /// Max open elements of XML. High enough to recognise a web page with unclosed ones.

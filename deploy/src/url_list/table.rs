@@ -17,8 +17,8 @@
 use meridian_config::rows::{MAX_ROW_SIZE, Row, detect_separator, is_comment, parse_rows};
 use meridian_config::text::list_lines;
 use meridian_control_wire::seed::{Digest, SeedUrl};
+use meridian_report::url_input;
 
-use crate::url_input;
 use crate::url_list::parsed::{MAX_URLS, UrlList};
 
 /// Names of the column with URLs, the most precise first.

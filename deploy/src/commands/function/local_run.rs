@@ -22,6 +22,7 @@ use meridian_edge_function::limits::Limits;
 use meridian_edge_function::pool::{FunctionPool, Options};
 use meridian_edge_function::stream::BodyStream;
 use meridian_report::client::Client;
+use meridian_report::url_input;
 use parking_lot::Mutex;
 
 use crate::cli::function::FunctionTestArgs;
@@ -29,7 +30,6 @@ use crate::commands::function::module::{Module, parse_env};
 use crate::commands::run::runtime;
 use crate::error::{CommandError, error_chain};
 use crate::output::{print_notice, write_content, write_text};
-use crate::url_input;
 
 /// The base URL if the argument is only a path.
 const DEFAULT_BASE_URL: &str = "http://localhost";

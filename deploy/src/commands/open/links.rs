@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use http::Uri;
 use meridian_control_wire::outage::{REHEARSAL_PATH, Rehearsal, RehearsalRequest, STOP};
 use meridian_report::edges::{Edge, Unreachable};
+use meridian_report::url_input;
 use serde::Serialize;
 
 use crate::cli::OpenArgs;
@@ -13,7 +14,6 @@ use crate::commands::traffic::edges::{find_deployment, no_response_error};
 use crate::discovery::Search;
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
-use crate::url_input;
 
 /// A rehearsal, with the URLs that start and stop it.
 #[derive(Debug, Serialize)]

@@ -11,12 +11,13 @@ use meridian_origin_trace::error::TraceError;
 use meridian_origin_trace::path::key_to_path;
 use meridian_origin_trace::reader::Reader;
 use meridian_report::outage::{UrlList, WeightedUrl};
+use meridian_report::url_input;
 
 use crate::cli::outage::OutageArgs;
 use crate::commands::traffic::text::escape_text;
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
-use crate::{url_input, url_list};
+use crate::url_list;
 
 /// Max URLs in one report.
 const MAX_CHECKED: usize = 100_000;

@@ -11,10 +11,9 @@ use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector;
 use meridian_control_wire::typed_selector::{SelectorKind, read_typed_selector};
 use meridian_edge::TestBench;
+use meridian_report::url_input;
 use serde::Deserialize;
 use toml::Spanned;
-
-use crate::url_input;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

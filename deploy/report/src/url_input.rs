@@ -1,14 +1,14 @@
-//! Interprets single URLs as users type them on the command line.
+//! Interprets single URLs as users type them on the command line or in the console.
 
 use meridian_control_wire::typed_selector::list_readings;
 
 /// Whether `text` is a prefix pattern: it ends with `*` and has no query.
-pub(crate) fn is_prefix(text: &str) -> bool {
+pub fn is_prefix(text: &str) -> bool {
     text.trim().strip_suffix('*').is_some_and(|start| !start.contains('?'))
 }
 
 /// One URL for `explain` and `seed`: a path, or a URL with scheme and host.
-pub(crate) fn parse_url(text: &str) -> Result<String, String> {
+pub fn parse_url(text: &str) -> Result<String, String> {
     let first = list_readings(text)?.into_iter().next().unwrap_or_default();
     let is_absolute = first.starts_with('/') || first.contains("://");
     Ok(if is_absolute { first } else { format!("http://{first}") })
