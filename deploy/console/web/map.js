@@ -86,7 +86,8 @@ function column(region, roomy, ask) {
     again = again === null && kind === "miss" ? path : null;
     button.textContent = again ? "Request it again" : "Request a new page";
     told.title = says;
-    told.replaceChildren(status >= 300 && kind !== "fail" ? `Status ${status} after ` : { hit: "From the cache: ", miss: "From the origin: ", fail: `✕ ${status} after ` }[kind], h("b", { class: kind }, ms(took)));
+    if (kind === "fail") throw new Error(`${status} after ${ms(took)}`);
+    told.replaceChildren(status >= 300 ? `Status ${status} after ` : kind === "hit" ? "From the cache: " : "From the origin: ", h("b", { class: kind }, ms(took)));
   };
   const command = () => `curl -si ${quoted(`${live.cluster?.site ?? ""}${again ?? "/"}`)} -H 'Meridian-From: ${code}'`;
   const button = action("Request a new page", { click, told, command });

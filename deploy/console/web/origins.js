@@ -3,6 +3,7 @@
 import { wire } from "./breaker.js";
 import { animate, calm, choice, count, h, keep, many, ms } from "./draw.js";
 import { at, live, on, send, watch } from "./live.js";
+import { showError } from "./messages.js";
 import { createOriginStatus, groupOrigins, isFailing } from "./origins-status.js";
 import { action, guard, notes, quoted, terminal } from "./parts.js";
 
@@ -28,7 +29,7 @@ function faults(signal) {
     try {
       await send("PUT", at(origin().name, "v1/faults"), body(), { signal });
       told.textContent = "";
-    } catch (error) { if (!signal.aborted) told.replaceChildren(h("span", { class: "fail" }, `✕ ${error.message}`)); }
+    } catch (error) { showError(told, error); }
     orders--;
     show();
   };
