@@ -15,6 +15,7 @@ import { checkRealHealth } from './health.mjs'
 import { INPUT_STATES } from './input.mjs'
 import { AVAILABLE, LAB } from './lab.mjs'
 import { startFromInit, startTwoEdges } from './layouts.mjs'
+import { checkVisitorLoads } from './loads.mjs'
 import { OUTAGE_STATES, checkRealOutage } from './outage.mjs'
 import { objects, pictures, retakeReadme } from './pictures.mjs'
 import { checkTokens } from './remote.mjs'
@@ -25,7 +26,7 @@ import { TRAFFIC_STATES, checkRealTraffic } from './traffic.mjs'
 
 const LIMIT = 900_000 // milliseconds for all of it, which takes some minutes on two busy cores
 
-const NEED_WINDOWS = ['eight tabs'] // only in a window does one tab hide another
+const NEED_WINDOWS = ['eight tabs', 'visitors of load'] // only in a window does one tab hide another, or an icon load
 
 // Without a GPU, 60 frames a second keep a core busy. Animations still run, with two.
 const FEWER_FRAMES = `{
@@ -77,6 +78,7 @@ await bounded(LIMIT, async () => {
   const states = async () => {
     for (const [name, check] of [...STATES, ...TRAFFIC_STATES, ...DASHBOARD_STATES, ...OUTAGE_STATES, ...INPUT_STATES]) await carryOut(name, (claim, chromium) => check({ chromium, claim }))
     await started
+    await carryOut('visitors of load', (claim, chromium) => checkVisitorLoads({ chromium, claim }))
     await carryOut('real requests', (claim, chromium) => checkRealTraffic({ chromium, claim, meridian: options.meridian }))
     await carryOut('outage: a real cluster', (claim, chromium) => checkRealOutage({ chromium, claim, meridian: options.meridian }))
     await carryOut('health: a real cluster', (claim, chromium) => checkRealHealth({ chromium, claim, meridian: options.meridian }))
