@@ -27,7 +27,9 @@ async fn no_process_of_a_cluster_dies_of_a_signal() {
     assert_eq!(edge.get("/").await.text(), "hello");
     assert!(!list_children(edge.pid.unwrap()).is_empty(), "the function has a process");
     let before = cluster.file();
-    let processes = [vec![cluster.up().pid()], list_descendants(cluster.up().pid())].concat();
+    let list_processes =
+        || [vec![cluster.up().pid()], list_descendants(cluster.up().pid())].concat();
+    let processes = list_processes();
     let wait_for_line = async |name: &str, line: &str| {
         let log = cluster.dir().join(format!("log/{name}.log"));
         eventually(format!("{name} logs `{line}`"), WAIT_TIMEOUT, async || {
@@ -52,7 +54,8 @@ async fn no_process_of_a_cluster_dies_of_a_signal() {
     wait_for_line(&before.controls[0].name, "this replica drains and restarts").await;
 
     assert_eq!(edge.get("/").await.text(), "hello");
-    assert!(processes.iter().all(|pid| is_meridian_process(*pid)), "{}", cluster.up().stderr());
+    let running = list_processes();
+    assert!(processes.iter().all(|pid| running.contains(pid)), "{processes:?}, then {running:?}");
     assert_eq!(cluster.file(), before);
 }
 
