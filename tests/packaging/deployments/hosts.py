@@ -80,7 +80,7 @@ def wait_for_cluster(host: Host) -> None:
 
 def expect_refusal(host: Host, variables: str, reason: str) -> None:
     result = host.attempt(f"{variables} docker compose up --detach")
-    log = host.run("docker compose logs setup")
+    log = host.run(f"{variables} docker compose logs setup")
     assert result.returncode != 0 and reason in log, (result, log)
 
 

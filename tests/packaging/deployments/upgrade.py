@@ -11,6 +11,7 @@ from support import wait_until
 from visitors import DOMAIN, Application, Visitors
 
 GUIDE = Path("deploy/manual/start/multi-region.md").read_text()
+NOTE = "all visitors go to iad"
 SERVICES = ["control-1", "control-2", "control-3", "iad-1", "fra-1", "nrt-1", "front-1", "front-2"]
 
 
@@ -53,11 +54,12 @@ def build_database(latitude: float, longitude: float) -> bytes:
 def check_locations(host: Host, visitors: Visitors) -> None:
     step = re.search(r"(?s)### Client locations\n.*?```sh\n(.*?)```", GUIDE)
     assert step and "iad-1" in visitors.fetch(host, "/").cache
+    wait_until("a note in the status", lambda: NOTE in host.run_meridian("status"))
     (host.directory / "config/cities.mmdb").write_bytes(build_database(35.7, 139.7))
     with visitors.measure("add client locations"):
         host.run(step[1])
     wait_until("visitors in Tokyo", lambda: "nrt-1" in visitors.fetch(host, "/").cache)
-    wait_until("no problems", lambda: host.run_meridian("status").startswith("No problems"))
+    assert NOTE not in host.run_meridian("status")
 
 
 def check_upgrades(host: Host, visitors: Visitors) -> None:
