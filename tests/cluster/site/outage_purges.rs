@@ -88,13 +88,11 @@ async fn commands_and_the_console_need_a_confirmation() {
         assert_eq!(ended.status.code(), Some(1), "{words:?}");
     }
     let console = Console::of(&cluster);
-    let post = async |path: &str, body| {
-        console.ask(Method::POST, &format!("/v1/nodes/control/v1/{path}"), &body).await
-    };
+    let post = async |path: &str, body| console.ask(Method::POST, path, &body).await;
     for reply in [
         console.add_rules("[[rule]]\nrequest_set = ['X-Key: 1']").await,
-        post("sites/default/rollback", json!({"to": 2})).await,
-        post("purges", json!({"all": true})).await,
+        post("/v1/sites/default/rollback", json!({"to": 2})).await,
+        post("/v1/nodes/control/v1/purges", json!({"all": true})).await,
     ] {
         assert!(reply.status == 409 && reply.json()["code"] == "unconfirmed", "{reply:?}");
     }
