@@ -81,16 +81,13 @@ export const withSite = (name, check, respond = echo) => async place => {
     if (!works) throw new Error(said)
     return said
   }
-  try {
-    const screen = await enter(place)
-    const open = async () => {
-      await command('site', 'add', name, `${name}.example`, '--origin', origin.url)
-      await screen.go(`sites/${name}`)
-    }
-    await check({ ...place, ...createUser(screen, claim), screen, origin, visit, call, command, open })
-  } finally {
-    origin.close()
+  const screen = await enter(place)
+  const open = async () => {
+    await command('site', 'add', name, `${name}.example`, '--origin', origin.url)
+    await screen.go(`sites/${name}`)
   }
+  // The origin stays as long as its site, or the banner would report it to later checks.
+  await check({ ...place, ...createUser(screen, claim), screen, origin, visit, call, command, open })
 }
 
 async function checkEditing ({ screen, claim, origin, visit, command, type, edit, read, sees, press, checkLayout }) {
