@@ -222,9 +222,11 @@ fn find_network(row: &Row) -> Option<usize> {
 /// Parses the range in a row, and returns it with the column of its country.
 fn parse_row(row: &Row, columns: Columns) -> Result<(IpRange, usize), String> {
     let expected = "must be a network and a country, such as 192.0.2.0/24,DE";
-    let end = row.cell(columns.last_address.unwrap_or(columns.network + 1));
-    let (first, last, width) = parse_range(row.cell(columns.network), end).ok_or(expected)?;
-    let column = columns.country.unwrap_or(width);
+    let end = columns.last_address.unwrap_or(columns.network + 1);
+    let range = parse_range(row.cell(columns.network), row.cell(end));
+    let (first, last, width) = range.ok_or(expected)?;
+    // Below `network,country`, a range takes one column more.
+    let column = columns.country.filter(|column| *column != end).unwrap_or(columns.network + width);
     if last < first {
         return Err("the last address must not be before the first one".to_owned());
     }
