@@ -12,7 +12,9 @@ const LEVELS: [&str; 4] = ["DEBUG", "INFO", "WARN", "ERROR"];
 
 /// The text before the logger, and the fields, if this is a line of the access log.
 fn split_entry(line: &str) -> Option<(&str, &str)> {
-    let (head, fields) = line.split_at(line.find("{\"")?);
+    // With a quote before the fields, it is the rest of a line of JSON.
+    let start = line.find(['{', '"']).filter(|start| line.as_bytes().get(*start) == Some(&b'{'))?;
+    let (head, fields) = line.split_at(start);
     Some((head.split_once(ACCESS_LOGGER)?.0, fields))
 }
 
