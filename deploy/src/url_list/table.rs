@@ -177,8 +177,9 @@ fn check_single_column(
 
 /// Whether `line` is like `/a,5` or `/a;Home`, and unlike `/a?b=1,2`, `/a;id=1` or `/w_1,h_2/a.png`.
 fn has_value_column(line: &str, delimiter: char) -> bool {
-    let Some((url, rest)) = line.split_once(delimiter) else { return false };
-    let is_value = |cell: &str| !cell.contains('=') && !is_url(cell.trim());
+    let word = line.split_whitespace().next().unwrap_or_default();
+    let Some((url, rest)) = word.split_once(delimiter) else { return false };
+    let is_value = |cell: &str| !cell.contains('=') && !is_url(cell);
     !url.contains('?') && rest.rsplit(delimiter).next().is_some_and(is_value)
 }
 
