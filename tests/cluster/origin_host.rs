@@ -91,7 +91,7 @@ async fn seeds_and_outage_checks_mean_the_page_that_a_visitor_of_their_url_gets(
     assert!(seed(&url).await.contains(&warning));
     assert!(is_served(&url).await);
     let report = cluster.run_ok(&["outage", "--url", &url]).await;
-    assert!(report.contains(&warning), "{report}");
+    assert!(report.replace("\n  ", " ").contains(&warning), "{report}");
 
     drop(origin);
     let (mut visitor, _) = connect_over_https(&cluster).await;
