@@ -102,7 +102,7 @@ export function loadPage(page, { signal }) {
     ratios.show(report ? answers(report) : [["Measured", [percent(counted?.hit_ratio), "hit"], DASH], ["Claimed", percent(last?.claimed_hit_ratio), DASH]]);
     figures.show(report ? waits(report) : [["Latency p50", ms(last?.p50_seconds && last.p50_seconds * 1000)], ["Latency p99", ms(last?.p99_seconds && last.p99_seconds * 1000)]]);
     results.hidden = Boolean(failure) && !report;
-    remarks.replaceChildren(failure ? h("p", { class: "fail" }, `✕ ${failure}`) : "", ...listNotes(now));
+    remarks.replaceChildren(failure ? h("p", { class: "fail" }, `✕ ${failure.replace("meridian: ", "")}`) : "", ...listNotes(now));
     misses.replaceChildren(...drawMisses(report?.visitors?.top_misses));
     refresh();
   };

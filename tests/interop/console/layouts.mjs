@@ -64,13 +64,17 @@ async function startInit (meridian, origin, started) {
 
 // Starts a cluster, and gives what its checks need, with `end`.
 const withOrigin = start => async meridian => {
-  const origin = await listen(respond), started = []
+  const requested = new Set(), started = []
+  const origin = await listen((request, response) => {
+    requested.add(request.url)
+    respond(request, response)
+  })
   const place = await start(path.resolve(meridian), origin, started)
   const end = async () => {
     await Promise.all(started.map(one => one.end()))
     origin.close()
   }
-  return { ...place, base: new URL(place.link).origin, origin, end }
+  return { ...place, base: new URL(place.link).origin, origin, requested, end }
 }
 
 export const startTwoEdges = withOrigin(startUp)
