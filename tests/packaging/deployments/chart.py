@@ -137,7 +137,8 @@ def check_join():
     settings = tomllib.loads(text.replace("${NODE_ADDRESS}", "fra.example").replace("${POD_INDEX:-1}", "9"))
     assert "name" not in settings and settings["control"].keys() == {"state"}, settings
     http, admin = (port["nodePort"] for port in objects["Service", "edge-fra-9"]["spec"]["ports"])
-    assert (settings["public_url"], settings["admin_url"]) == (f"http://fra.example:{http}", f"https://fra.example:{admin}")
+    assert settings["public_url"] == f"http://fra.example:{http}", settings
+    assert settings["admin_url"] == f"https://fra.example:{admin}", settings
     assert (http, admin) == (31099, 31109)
     for flow in ["other/>edge-fra:9080", "other/>edge-fra:8080", "edge-fra>other/:8082", "edge-fra>other/:443"]:
         assert is_allowed(objects, flow), flow
@@ -203,9 +204,10 @@ def check_optional_objects(application, extended):
 
 version = re.search(r'(?m)^version = "(.*)"', Path("Cargo.toml").read_text())[1]
 assert f"\nversion: {version}\n" in Path("deploy/helm/Chart.yaml").read_text(), "update the version in Chart.yaml"
-application, released, extended = map(render, [APPLICATION, RELEASED, EXTENDED])
-for values, objects in [(APPLICATION, application), (RELEASED, released), (EXTENDED, extended), (JOINED, render(JOINED))]:
-    assert values is JOINED or objects["ConfigMap", "meridian-check"]["data"] == objects["ConfigMap", "meridian"]["data"]
+application, released, extended, joined = map(render, [APPLICATION, RELEASED, EXTENDED, JOINED])
+for objects in [application, released, extended]:
+    assert objects["ConfigMap", "meridian-check"]["data"] == objects["ConfigMap", "meridian"]["data"]
+for values, objects in [(APPLICATION, application), (RELEASED, released), (EXTENDED, extended), (JOINED, joined)]:
     run("helm", "lint", "--strict", "deploy/helm", "--values", "-", input=json.dumps(values))
     result = run_check_job(objects)
     assert result.returncode == 0 and "warning" not in result.stdout + result.stderr, result

@@ -11,7 +11,8 @@ from cluster import HOME, list_objects, wait_for_command, write_file
 from commands import attempt, create_certificate, run
 from support import TIME_SCALE, wait_until
 
-MANUAL = "".join(Path("deploy/manual", page).read_text() for page in ["reference/helm-chart.md", "start/multi-region.md"])
+PAGES = ["reference/helm-chart.md", "start/multi-region.md"]
+MANUAL = "".join(Path("deploy/manual", page).read_text() for page in PAGES)
 INSTALLATION = "Run everything in one Kubernetes cluster"
 CHART = Path("deploy/helm").resolve()
 EDGES = "--selector=app.kubernetes.io/component=edge"

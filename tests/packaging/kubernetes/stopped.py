@@ -20,8 +20,15 @@ def list_lost_edges() -> list[str]:
     return [node["name"] for node in nodes if node["state"] == "unhealthy"]
 
 
+def send_signal(container: dict, signal: str) -> None:
+    task = container["containerID"].removeprefix("containerd://")
+    run("ctr", "--namespace=k8s.io", "tasks", "kill", f"--signal={signal}", task)
+
+
 def check_lost_edge() -> None:
-    name = list_objects("pods", EDGES)[0]["metadata"]["name"]
+    pod = list_objects("pods", EDGES)[0]
+    name = pod["metadata"]["name"]
+    send_signal(pod["status"]["containerStatuses"][0], "STOP")  # or it might still unregister
     run("kubectl", "delete", "pod", name, "--force")
     wait_until("the lost edge", lambda: name in list_lost_edges(), pause=1)
     expect_failure(name, *CONSOLE, "purge", "--tag=none", "--wait=effective", "--timeout=1s", CONTROL)
@@ -35,8 +42,7 @@ def kill_containers(selector: str) -> None:
         return [pod["status"]["containerStatuses"][0] for pod in list_objects("pods", selector)]
 
     for container in list_containers():
-        task = container["containerID"].removeprefix("containerd://")
-        run("ctr", "--namespace=k8s.io", "tasks", "kill", "--signal=KILL", task)
+        send_signal(container, "KILL")
     wait_until("the restarts", lambda: all(one["restartCount"] and one["ready"] for one in list_containers()), pause=1)
 
 
