@@ -28,15 +28,12 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::event_feed::EventFeed;
-use crate::load_tests::request::LoadRequest;
+use crate::load_tests::request::{LoadRequest, MAX_DURATION};
 use crate::nodes::Nodes;
 use crate::site_host::find_site_host;
 
 /// Max runs in the history.
 const MAX_RUNS: usize = 8;
-
-/// Max duration of one run.
-const MAX_DURATION: Duration = Duration::from_secs(600);
 
 /// Time that a stopped process has to write its report.
 const GRACE_PERIOD: Duration = Duration::from_secs(20);

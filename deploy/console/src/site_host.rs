@@ -2,11 +2,10 @@
 //! answers no request without one.
 
 use meridian_config::shared::Scope;
-use meridian_control_node::problem::Problem;
+use meridian_control_node::problem::{Code, Problem};
 use meridian_control_wire::steering::{QueryPolicies, SiteQuery};
 use meridian_report::url_input::parse_url;
 
-use crate::edge_traffic::bad_query;
 use crate::nodes::Nodes;
 
 /// Max edges that are queried, one after the other, until one lists its sites.
@@ -34,7 +33,7 @@ fn select_host(sites: &[SiteQuery]) -> Option<String> {
 
 /// Reads a URL as commands do, and gives a path the host of [`find_site_host`].
 pub(crate) async fn complete_url(nodes: &Nodes, text: &str) -> Result<String, Problem> {
-    let url = parse_url(text).map_err(bad_query)?;
+    let url = parse_url(text).map_err(|rule| Problem::new(Code::BadRequest, rule))?;
     if !url.starts_with('/') {
         return Ok(url);
     }

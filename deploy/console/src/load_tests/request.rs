@@ -1,10 +1,13 @@
 //! What a load test sends: its limits, and its options for `meridian load`.
 
+use std::time::Duration;
+
 use meridian_control_node::problem::{Code, Problem};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::load_tests::MAX_DURATION;
+/// Max duration of one run.
+pub(super) const MAX_DURATION: Duration = Duration::from_secs(600);
 
 const MAX_REQUESTS: u64 = 10_000_000;
 
