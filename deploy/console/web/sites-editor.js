@@ -60,8 +60,8 @@ export function createEditor(name, stored, signal) {
   const check = async () => {
     if (signal.aborted) return;
     if (area.readOnly) return checkAfter(CHECK_DELAY); // a change is under way
-    const own = timer, result = await call("POST", `/v1/sites/${name}/check`, getEdit()).catch((error) => error);
-    if (own !== timer || signal.aborted) return;
+    const edit = getEdit(), result = await call("POST", `/v1/sites/${name}/check`, edit).catch((error) => error);
+    if (edit.text !== area.value || signal.aborted) return;
     if (result.errors) {
       if (drafts.has(name)) drafts.set(name, { ...getEdit(), diff: result.diff });
       return show(result);

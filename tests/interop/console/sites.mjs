@@ -160,7 +160,7 @@ async function checkConflicts ({ screen, claim, base, open, call, command, edit,
   await sees('the edit stays visible', '+default_ttl = "7m"', '.status .diff')
   claim('above the other change', (await read()).includes('stale_max = "3h"'), await read())
 
-  await command('config', 'set', 'site/blog', 'origin=no-such-origin', '--force')
+  await command('config', 'set', 'site/blog', 'origins=["no-such-origin"]', '--force')
   await sees('an edge that rejects a site is named', 'Rejected by fra-1')
 
   const { version } = await (await call('GET')).json()
