@@ -1,7 +1,6 @@
 // The text of a site with line numbers, and its errors and diff while it is typed.
 
 import { h } from "./draw.js";
-import { on } from "./live.js";
 import { refresh } from "./parts.js";
 import { call, drawDiff } from "./sites-common.js";
 
@@ -26,7 +25,7 @@ function drawFinding(area, { line, message }, isError) {
     area.scrollTop = (lines.length - 3) * parseFloat(getComputedStyle(area).lineHeight);
   };
   return h("li", { class: isError ? "fail" : "miss" }, isError ? "✕ " : "Warning: ",
-    line && [h("button", { type: "button", class: "opens", click }, `Line ${line}`), " "], message);
+    line && [h("button", { type: "button", class: "opens", click }, `Line ${line}`), message.startsWith("is ") ? " " : ": "], message);
 }
 
 /**
@@ -39,7 +38,7 @@ export function createEditor(name, stored, signal) {
   /** @type {HTMLTextAreaElement} */
   const area = h("textarea", { "aria-label": "Site file", wrap: "off", spellcheck: "false", autocapitalize: "off", autocomplete: "off" }, text);
   const gutter = h("div", { class: "gutter", "aria-hidden": "true" }), findings = h("ul", { class: "findings", "aria-live": "polite" }), changes = h("div");
-  let timer = 0, obstacle = "", checking = Promise.resolve();
+  let timer = 0, shown = "", obstacle = "", checking = Promise.resolve();
   const getEdit = () => ({ version, text: area.value });
   /** @param {Finding[]} errors */
   const numberLines = (errors) => {
@@ -59,13 +58,18 @@ export function createEditor(name, stored, signal) {
   };
   const check = async () => {
     if (signal.aborted) return;
-    if (area.readOnly) return checkAfter(CHECK_DELAY); // a change is under way
+    if (area.readOnly || document.hidden) return checkAfter(CHECK_DELAY); // read-only: a change is under way
     const edit = getEdit(), result = await call("POST", `/v1/sites/${name}/check`, edit).catch((error) => error);
     if (edit.text !== area.value || signal.aborted) return;
     if (result.errors) {
       if (drafts.has(name)) drafts.set(name, { ...getEdit(), diff: result.diff });
-      return show(result);
+      // What the edges have found may go without an edit, as when another site gives up a host.
+      if (result.errors.length + result.warnings.length > 0) checkAfter(RETRY_DELAY);
+      if (JSON.stringify(result) !== shown) show(result);
+      shown = JSON.stringify(result);
+      return;
     }
+    shown = "";
     obstacle = changes.textContent = `Cannot check the file: ${result.message}.`;
     checkAfter(RETRY_DELAY);
   };
@@ -76,6 +80,7 @@ export function createEditor(name, stored, signal) {
   };
   const scheduleCheck = () => {
     obstacle = "The file is being checked.";
+    shown = "";
     numberLines([]);
     checkAfter(CHECK_DELAY);
     refresh();
@@ -84,10 +89,6 @@ export function createEditor(name, stored, signal) {
   area.addEventListener("input", () => {
     if (area.value === stored.text) drafts.delete(name); else drafts.set(name, getEdit());
     scheduleCheck();
-  });
-  // What the edges have found depends on them, and on the other sites.
-  on("change", signal, (/** @type {{ what: string }} */ { what }) => {
-    if (findings.firstChild && (what === "config" || what === "node")) checkAfter(CHECK_DELAY);
   });
   scheduleCheck();
   const element = h("section", {}, h("h2", {}, "Site file"), h("div", { class: "editor" }, gutter, area), findings,

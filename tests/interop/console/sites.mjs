@@ -181,7 +181,7 @@ async function checkRefusals ({ screen, claim, open, origin, visit, command, edi
   await sees('a missing bracket is found in its own line', 'Line 2 is not valid TOML: a `[` lacks its `]`', '.findings')
   claim('and is one error', await countErrors() === 1, await screen.text())
   await edit(() => good.replace(/"http:.*"/, '"no-such-origin"'))
-  await sees('an unknown origin fails the check', 'Line 3 no edge has the origin "no-such-origin"', '.findings')
+  await sees('an unknown origin fails the check', 'Line 3: no edge has the origin "no-such-origin"', '.findings')
   claim('and cannot be saved', await isBarred())
   await edit(() => good.replace('wiki.example', 'neighbour.example'))
   await sees('so does the host of another site', 'already belongs to site neighbour', '.findings')
