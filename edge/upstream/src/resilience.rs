@@ -6,7 +6,8 @@
 //! - [`bulkhead`] with its [`permit`]s and [`bulkhead_limits`], and [`gradient`]: concurrency limits
 //! - [`retry`], [`budget`], [`backoff`] retries · [`load_balancing`] the order of origins
 //! - [`deadline`], [`slow_call`], [`latency`], [`silence`], [`body_rate`] response timeouts
-//! - [`health`], [`window`] evaluate recent calls and checks · [`last_failure`] for operators
+//! - [`health`], [`window`] evaluate recent calls and checks · [`last_failure`], [`check_results`] for
+//!   operators
 //! - [`restart`] an origin that refuses connections for a while · [`hang`] one that answers nothing
 
 mod backoff;
@@ -22,6 +23,7 @@ mod breakers_laws;
 mod budget;
 pub mod bulkhead;
 pub(crate) mod bulkhead_limits;
+pub mod check_results;
 pub mod deadline;
 pub mod failure_scope;
 mod gradient;

@@ -28,7 +28,6 @@ use meridian_edge_http::rate_meter::MinRate;
 use tracing::{info, warn};
 
 use crate::bypasses::Bypasses;
-use crate::connection_check::ConnectionCheck;
 use crate::directory::open_directory;
 use crate::http1_support::Http1Support;
 use crate::http2::pool::Http2Pool;
@@ -37,6 +36,7 @@ use crate::origin_tls::OriginTls;
 use crate::pinned::PinnedConnections;
 use crate::resilience::bulkhead::Bulkhead;
 use crate::resilience::bulkhead_limits::BulkheadLimits;
+use crate::resilience::check_results::CheckResults;
 use crate::resilience::deadline::Deadline;
 use crate::resilience::guard::UpstreamGuard;
 use crate::resilience::restart::RestartTracker;
@@ -83,7 +83,7 @@ pub struct Upstream {
     pub guard: Arc<UpstreamGuard>,
     pub silence: SilenceDetector,
     pub restart: RestartTracker,
-    pub check: ConnectionCheck,
+    pub check: CheckResults,
     /// Health check settings.
     pub health_check: Health,
     /// The request header that carries the response timeout.
@@ -398,7 +398,7 @@ impl Upstream {
             ),
             silence: SilenceDetector::new(clock.mono()),
             restart: RestartTracker::new(config),
-            check: ConnectionCheck::default(),
+            check: CheckResults::default(),
             health_check: config.health.clone(),
             deadline_header: deadline_header.or(is_shield.then_some(TIMEOUT_HEADER)),
             pools: Pools::new(cores, config.max_idle.get(), config.idle_timeout.get()),
