@@ -105,7 +105,7 @@ async fn reports_share_one_connection_in_ten_seconds() {
 
 #[tokio::test]
 async fn what_visitors_get_comes_from_the_front_door() {
-    let cluster = Cluster::with_default_timeouts(&["--regions", "fra,iad"]).await;
+    let cluster = Cluster::start(&["--regions", "fra,iad"]).await;
     let console = Console::of(&cluster);
     let file = cluster.file();
     let remote = ["--control", file.controls[0].url.as_str()];
@@ -156,8 +156,7 @@ async fn replicas_notice_that_the_last_front_door_is_gone() {
 
 #[tokio::test]
 async fn a_cut_is_blamed_on_the_region_that_is_cut_off() {
-    let cluster =
-        Cluster::with_default_timeouts(&["--regions", "iad,fra,nrt", "--replicas", "3"]).await;
+    let cluster = Cluster::start(&["--regions", "iad,fra,nrt", "--replicas", "3"]).await;
     let console = Console::of(&cluster);
     cluster.net(&["cut", "fra", "origin"]).await;
     let title = "Edge fra-1 cannot reach the origin";
