@@ -394,7 +394,10 @@ impl Check {
         let reporter = nodes.first().map_or("", String::as_str);
         let (rank, wording) = self.choose_wording(problem, reporter);
         let affected = self.find_affected(wording.about, problem, &nodes);
-        let origin = self.find_origin(&affected.name).filter(|_| affected.kind == "origin");
+        let origin = match wording.about {
+            About::OriginLink => self.find_origin(&problem.subject),
+            _ => self.find_origin(&affected.name).filter(|_| affected.kind == "origin"),
+        };
         let failing_since =
             origin.and_then(|origin| origin.failing_since).filter(|since| *since <= onset.since);
         let name = match wording.about {
