@@ -1,6 +1,7 @@
 // What the console says about a real cluster without traffic, with cut links, and with all regions drained.
 
 import http from 'node:http'
+import path from 'node:path'
 
 import { Stage, run } from '../clients/cdn.mjs'
 import { enter } from './cluster.mjs'
@@ -68,7 +69,8 @@ export async function checkRealHealth ({ chromium, claim, meridian }) {
   await listen(origin, 0)
   const stage = new Stage(meridian)
   try {
-    const { cdn, folder, site } = await stage.up(`http://127.0.0.1:${findPort(origin)}`, ['--regions', 'iad,fra,nrt'])
+    const size = ['--regions', 'iad,fra,nrt', '--control-settings', path.join(import.meta.dirname, 'control.toml')]
+    const { cdn, folder, site } = await stage.up(`http://127.0.0.1:${findPort(origin)}`, size)
     const [link] = await cdn.until('printing the link of the console', async () => /http:\S+\/#[\w-]+/.exec(cdn.said))
     const screen = await enter({ chromium, link })
     /** @type {Place} */
