@@ -49,6 +49,7 @@ use crate::commands::site::site_file::{LoadedSite, export_site, format_key, read
 use crate::error::CommandError;
 use crate::numbers::format_count;
 use crate::output::{Format, print_notice, write_content, write_result};
+use crate::retry::retry_call;
 use crate::table::Table;
 use crate::target::Target;
 
@@ -59,6 +60,7 @@ pub(crate) fn run_site(args: &SiteArgs) -> Result<(), CommandError> {
             SiteCommand::Add(args) => add_site(args).await,
             SiteCommand::List(args) => list_sites(args).await,
             SiteCommand::Get(args) => print_site(args).await,
+            SiteCommand::Put(args) if args.home.is_some() => put_site_at_start(args).await,
             SiteCommand::Put(args) => put_site(args).await,
             SiteCommand::Move(args) => move_site(args).await,
             SiteCommand::Remove(args) => remove_site(args).await,
@@ -148,13 +150,21 @@ fn reject_function_file(site: &Site, source: &str) -> Result<(), CommandError> {
     Err(CommandError::Usage(format!("{source}: function.file: {rule}")))
 }
 
+/// `site put --home` starts together with the nodes, and nobody is there to repeat it.
+async fn put_site_at_start(args: &SitePutArgs) -> Result<(), CommandError> {
+    let target = Target::find(&args.write.target)?;
+    wait_for_nodes(&target, &args.name, args.write.timeout.get()).await;
+    let put = async || match Box::pin(put_site(args)).await {
+        Err(CommandError::Client(error)) => Err(error),
+        outcome => Ok(outcome),
+    };
+    retry_call(put).await?
+}
+
 async fn put_site(args: &SitePutArgs) -> Result<(), CommandError> {
     let mut loaded = read_site(&args.name, &args.file)?;
     reject_function_file(&loaded.site, &args.file.display().to_string())?;
     let target = Target::find(&args.write.target)?;
-    if args.home.is_some() {
-        wait_for_nodes(&target, &args.name, args.write.timeout.get()).await;
-    }
     loaded.adapt_to_target(&target).await?;
     let LoadedSite { site, value, .. } = loaded;
     let key = format_key(&args.name);
