@@ -82,7 +82,12 @@ impl<'a> Attempts<'a> {
             RetryDecision::Failover => {
                 // Without a pause, so it must not wrap around to an upstream that has failed.
                 match self.admit_untried(failed.index + 1, now.mono) {
-                    Ok(next) => Some((next, None)),
+                    Ok(next) => {
+                        // For this upstream it is a new request, but it earns no retries.
+                        let counters = &next.position.upstream.guard.counters;
+                        self.core.meters.edge.increment(&counters.requests);
+                        Some((next, None))
+                    }
                     Err(refusal) => {
                         if self.is_hidden_from_client(failed, outcome) {
                             *outcome = Err(refusal);
