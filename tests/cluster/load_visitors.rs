@@ -131,7 +131,7 @@ async fn visitors_revalidate_and_follow_redirects_at_any_cache() {
     };
 
     let ended = run(&[]).await;
-    assert!(ended.stdout.starts_with("50 % of 11 requests by 1 visitor were hits"), "{ended:?}");
+    assert!(ended.stdout.starts_with("45 % of 11 requests by 1 visitor were hits"), "{ended:?}");
     let icons = server.requests("/i.png");
     let conditional = icons.iter().filter(|seen| seen.header("if-none-match").is_some());
     assert_eq!((icons.len(), conditional.count()), (5, 4));

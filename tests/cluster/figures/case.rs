@@ -40,7 +40,7 @@ enum Cut {
 }
 
 impl Case {
-    /// Any three cases in a row have shields, two edges in a region, both drains and two cuts.
+    /// With any seed, the first three have a shield, two edges in a region, both drains and two cuts.
     pub(super) fn generate(seed: u64, number: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed.wrapping_mul(1_000_003).wrapping_add(number));
         let kind = number % 3;
@@ -48,19 +48,16 @@ impl Case {
         let edges = if kind == 1 { 2 } else { random.random_range(1..=2) };
         let any = *regions.choose(&mut random).unwrap();
         let remote = *regions[1..].choose(&mut random).unwrap();
-        let has_shield = kind == 0 || random.random_bool(if kind == 1 { 0.8 } else { 0.3 });
-        let shield = has_shield.then(|| *regions.choose(&mut random).unwrap());
-        let mut drain = [Some(Drain::Region(any)), Some(Drain::Edge(any)), None]
-            [usize::try_from(kind).unwrap()];
-        let cut = match kind {
-            0 => random.random_bool(0.5).then_some(Cut::Control(remote)),
-            1 if has_shield && shield != Some(remote) => Some(Cut::Shield(remote)),
-            1 => Some(Cut::Control(remote)),
-            _ => {
-                drain = Some(Drain::Region(remote));
-                Some(Cut::Everything(remote))
+        let mut shield = random.random_bool(0.6).then(|| *regions.choose(&mut random).unwrap());
+        let (drain, cut) = match kind {
+            0 => (Drain::Region(any), random.random_bool(0.7).then_some(Cut::Control(remote))),
+            1 => {
+                shield = shield.filter(|shield| *shield != remote).or(Some(regions[0]));
+                (Drain::Edge(any), Some(Cut::Shield(remote)))
             }
+            _ => (Drain::Region(remote), Some(Cut::Everything(remote))),
         };
+        let drain = Some(drain).filter(|_| kind == 2 || number < 3 || random.random_bool(0.6));
         let has_region_cache = edges > 1 && random.random_bool(0.7);
         Self { regions, edges, has_region_cache, shield, drain, cut, seed: random.random() }
     }

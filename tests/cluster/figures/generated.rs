@@ -193,7 +193,7 @@ impl<'a> Run<'a> {
             let origin = upstreams.find(|upstream| upstream["origin"] == "origin-1").unwrap();
             fetched += origin["asked"].as_u64().unwrap();
         }
-        assert_eq!((&requests, fetched), (&self.requests, self.count_at_origin()), "{status:#}");
+        assert_eq!((&requests, fetched), (&self.requests, self.count_at_origin()), "status");
     }
 
     /// The seconds of the console's map, which `status --watch` shows too.
