@@ -12,7 +12,7 @@ from commands import create_certificate
 from containers import fetch
 from machines import FOLDER, OUTSIDE, Host, create_network, install_image
 from support import wait_until
-from visitors import DOMAIN, PAGES, Application, Visitors
+from visitors import DOMAIN, Application, Visitors
 
 MANUAL = "".join(Path("deploy/manual", page).read_text() for page in ["start/multi-region.md", "operate/containers.md"])
 DEFAULT_SITE = Path("deploy/app/config/site.toml").read_text()
@@ -118,10 +118,11 @@ def check_damaged_replica(hosts: list[Host], visitors: Visitors) -> None:
 
 def deploy_application(operator: Host, visitors: Visitors) -> None:
     application = visitors.application
+    cached = visitors.fetch(operator, "/page/0").body
     application.deploy()
     # A purge fails while the replicas elect a leader.
     wait_until("a leader", lambda: operator.attempt("docker compose exec console /meridian site list").returncode == 0)
-    assert any(visitors.fetch(operator, f"/page/{page}").body.startswith(f"{application.min_version} ") for page in range(PAGES))
+    assert visitors.fetch(operator, "/page/0").body == cached, "only the purge replaces it"
     operator.run_meridian("purge --all --wait effective --timeout 60s")
     application.min_version = application.version
 

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -20,7 +21,7 @@ from support import TIME_SCALE, is_listening, wait_until
 DOMAIN = "shop.example"
 PAGES = 20
 # Each host gets a new visitor this often, even while earlier ones wait.
-INTERVAL = 0.1
+INTERVAL = 0.1 * TIME_SCALE
 SLOW_SECONDS = 1
 TIMEOUT = 20 * TIME_SCALE
 MAX_VISITS = 100_000
@@ -101,7 +102,7 @@ class Visitors:
                 min_version = self.application.min_version
                 reply = self.send(connection, path, user)
                 if reply.status in (0, 502, 503, 504):
-                    self.errors.append((host, f"{time.strftime('%T')} {host}, {path}: {reply}"))
+                    self.errors.append((host, f"{reply.status} {reply.body.strip()[:150]}"))
                     return "failed"
                 versions = range(min_version, self.application.version + 1)
                 with self.lock:
@@ -143,6 +144,8 @@ class Visitors:
         errors, slow = (" ".join(f"{add_seconds(host, outcome):4.1f}" for host in self.hosts)
                         for outcome in ["failed", "slow"])
         print(f"{step:<46} errors: {errors} s    slower than {SLOW_SECONDS} s: {slow} s")
+        for (host, error), count in Counter(self.errors).most_common(3):
+            print(f"    {count} at {host}: {error}")
         assert not self.wrong_pages, "\n".join([f"{len(self.wrong_pages)} wrong pages", *self.wrong_pages[:10]])
-        unexpected = [error for host, error in self.errors if host is not may_fail]
+        unexpected = [f"{host}: {error}" for host, error in self.errors if host is not may_fail]
         assert not unexpected, "\n".join([f"{len(unexpected)} errors", *unexpected[:10]])
