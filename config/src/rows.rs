@@ -14,7 +14,7 @@ use std::cmp::Reverse;
 use crate::text::{is_blank, list_lines, trim_blank};
 
 /// The characters that can separate columns.
-pub const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
+pub const SEPARATORS: [u8; 4] = *b",;\t|";
 
 /// Max bytes of a row, in any table or log.
 pub const MAX_ROW_SIZE: usize = 1 << 20;

@@ -10,7 +10,6 @@
 //!
 //! This module handles no encryption keys or ciphers.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::ops::Deref;
 
@@ -141,7 +140,7 @@ pub fn has_encrypted(site: &Value) -> bool {
 pub fn redact_site(site: &Value) -> Value {
     let mut site = site.clone();
     let Ok(()) = replace_secrets(&mut site, &mut |_, text| {
-        Ok::<_, Infallible>((!is_encrypted(text)).then(|| "…".to_owned()))
+        Ok::<_, !>((!is_encrypted(text)).then(|| "…".to_owned()))
     });
     site
 }
@@ -242,7 +241,6 @@ impl fmt::Debug for SecretFields {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
 
     use serde_json::{Value, json};
 
@@ -264,7 +262,7 @@ mod tests {
         let (mut changed, mut places) = (site(), Vec::new());
         let seal = &mut |place: &str, text: &str| {
             places.push(format!("{place}={text}"));
-            Ok::<_, Infallible>(Some(format!("{ENCRYPTED_PREFIX}{text}")))
+            Ok::<_, !>(Some(format!("{ENCRYPTED_PREFIX}{text}")))
         };
         replace_secrets(&mut changed, seal).unwrap();
         let want = [
@@ -284,7 +282,7 @@ mod tests {
             json!(["Authorization:…", "X-Key:…"])
         );
         let open = &mut |_: &str, text: &str| {
-            Ok::<_, Infallible>(text.strip_prefix(ENCRYPTED_PREFIX).map(str::to_owned))
+            Ok::<_, !>(text.strip_prefix(ENCRYPTED_PREFIX).map(str::to_owned))
         };
         replace_secrets(&mut changed, open).unwrap();
         assert_eq!(changed, site());
@@ -297,7 +295,7 @@ mod tests {
             assert!(has_encrypted(&site), "{line}");
             let open = &mut |_: &str, text: &str| {
                 assert!(is_encrypted(text));
-                Ok::<_, Infallible>(Some(" y".to_owned()))
+                Ok::<_, !>(Some(" y".to_owned()))
             };
             replace_secrets(&mut site, open).unwrap();
             assert_eq!(site["rule"]["request_set"][0], "A: y");

@@ -38,6 +38,7 @@ use std::sync::Arc;
 use clap::{FromArgMatches, Parser};
 use meridian_config::edge::Edge;
 use meridian_control_node::reload::Reloader;
+use meridian_features as _;
 
 use crate::cli::node::EdgeArgs;
 use crate::cli::{Cli, Command};

@@ -4,7 +4,6 @@
 //! A node that fails its own health check sends no keep-alives, so the watchdog (`WatchdogSec`)
 //! restarts it.
 
-use std::convert::Infallible;
 use std::env;
 use std::future::pending;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -28,7 +27,7 @@ pub(crate) async fn notify_loop(
     health: SocketAddr,
     ready_path: &str,
     stop: &CancellationToken,
-) -> Infallible {
+) -> ! {
     if env::var_os("NOTIFY_SOCKET").is_some() {
         handover::wait_for(Step::Accepting).await; // until then, the old process notifies for the service
         let health = local_url(health);
@@ -65,15 +64,15 @@ pub(crate) fn local_url(mut health: SocketAddr) -> String {
     format!("http://{health}")
 }
 
-async fn report_health(health: &str, ready_path: &str) -> Infallible {
-    let Ok(client) = Client::new(health, None) else { return pending().await };
+async fn report_health(health: &str, ready_path: &str) -> ! {
+    let Ok(client) = Client::new(health, None) else { pending::<!>().await };
     while !is_healthy(&client, ready_path).await {
         sleep(POLL_INTERVAL).await;
     }
     IS_READY.store(true, Ordering::Relaxed);
     notify(&[NotifyState::Ready]);
     let Some(watchdog) = sd_notify::watchdog_enabled() else {
-        return pending().await;
+        pending::<!>().await;
     };
     let client = client.with_timeout(watchdog / 2);
     loop {

@@ -6,7 +6,8 @@ use std::path::Path;
 #[test]
 fn is_built_where_the_other_tests_look_for_it() {
     let test = std::env::current_exe().unwrap();
-    let program = test.ancestors().nth(2).unwrap().join("meridian"); // target/PROFILE/deps/TEST
+    // The test is target/PROFILE/build/PACKAGE/HASH/out/TEST.
+    let program = test.ancestors().nth(5).unwrap().join("meridian");
     let built = Path::new(env!("CARGO_BIN_EXE_meridian"));
     assert_eq!(program.canonicalize().unwrap(), built.canonicalize().unwrap());
 }

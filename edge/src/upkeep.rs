@@ -8,7 +8,6 @@ mod origin_checks;
 pub(crate) mod sweep;
 mod traffic_history;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -111,7 +110,7 @@ fn has_reloadable_files(edge: &Edge) -> bool {
 }
 
 /// Acquires the disk cache directory once another process has released it.
-async fn acquire_disk(edge: Arc<Edge>) -> Option<Infallible> {
+async fn acquire_disk(edge: Arc<Edge>) -> Option<!> {
     let disk = edge.disk.as_ref()?;
     handover::wait_for(Step::Accepting).await;
     while disk.is_waiting() {
@@ -140,7 +139,7 @@ pub(crate) async fn try_acquire_disk(edge: &Arc<Edge>) {
 }
 
 /// Periodically writes the tombstones, so that a crash loses only the last ones.
-async fn save_tombstones(edge: Arc<Edge>) -> Option<Infallible> {
+async fn save_tombstones(edge: Arc<Edge>) -> Option<!> {
     loop {
         sleep(sys::align_period(TICK_INTERVAL)).await;
         let disk = Arc::clone(edge.disk.as_ref()?);
@@ -152,7 +151,7 @@ async fn save_tombstones(edge: Arc<Edge>) -> Option<Infallible> {
 
 /// Periodically queues popular responses for the disk again. While memory serves them, their disk
 /// copies age and would be evicted, so a killed edge would lose its hottest responses.
-async fn rewrite_popular(edge: Arc<Edge>) -> Option<Infallible> {
+async fn rewrite_popular(edge: Arc<Edge>) -> Option<!> {
     loop {
         sleep(REWRITE_INTERVAL).await;
         let edge = Arc::clone(&edge);
@@ -164,7 +163,7 @@ async fn rewrite_popular(edge: Arc<Edge>) -> Option<Infallible> {
 
 /// Keeps certificates, session tickets and the TLS files of origins up to date, forever. Files may
 /// be slow: they are read on a thread that serves no clients.
-async fn watch_files(edge: Arc<Edge>) -> Option<Infallible> {
+async fn watch_files(edge: Arc<Edge>) -> Option<!> {
     loop {
         if has_reloadable_files(&edge) {
             let task_edge = Arc::clone(&edge);

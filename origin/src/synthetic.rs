@@ -49,12 +49,12 @@ impl Generator {
             }
             index += 1;
         }
-        let mut words = rest.chunks_exact_mut(8);
-        for to in &mut words {
-            to.copy_from_slice(&self.word(index));
+        let (words, tail) = rest.as_chunks_mut();
+        for to in words {
+            *to = self.word(index);
             index += 1;
         }
-        for (to, from) in words.into_remainder().iter_mut().zip(self.word(index)) {
+        for (to, from) in tail.iter_mut().zip(self.word(index)) {
             *to = from;
         }
     }

@@ -7,12 +7,7 @@
 //! Replicas and clients share this machine. The only assertions are that every purge is accepted
 //! and none is lost.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::cast_possible_truncation,
-    clippy::indexing_slicing,
-    reason = "whatever fails ends the benchmark, and an index is small"
-)]
+#![expect(clippy::cast_possible_truncation, reason = "an index is small")]
 
 use std::io::Write;
 use std::time::{Duration, Instant};

@@ -5,7 +5,6 @@
 //! answers after the next line on stdin. The result is a line of JSON with times from the origin's
 //! first byte to the first and last byte at the clients.
 
-use std::convert::Infallible;
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -43,10 +42,7 @@ impl Crowd {
         Arc::new(Self { asked, fetches, answered: OnceLock::new() })
     }
 
-    async fn answer(
-        self: Arc<Self>,
-        _: Request<Incoming>,
-    ) -> Result<Response<Full<Bytes>>, Infallible> {
+    async fn answer(self: Arc<Self>, _: Request<Incoming>) -> Result<Response<Full<Bytes>>, !> {
         self.fetches.fetch_add(1, Ordering::Relaxed);
         drop(self.asked.acquire().await); // fails when it is closed, which means that all have asked
         self.answered.get_or_init(Instant::now);

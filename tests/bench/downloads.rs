@@ -7,8 +7,6 @@
 //! Optional arguments: the number of downloads (2,000), the rate of each in KiB/s (64), and
 //! `memory.limit` in MiB (512; 0 leaves it unset).
 
-#![expect(clippy::unwrap_used, reason = "a failure of the setup ends the benchmark")]
-
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::net::SocketAddr;

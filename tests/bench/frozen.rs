@@ -4,8 +4,6 @@
 //! cargo build --release && cargo run --release -p meridian-tests --example bench frozen
 //! ```
 
-#![expect(clippy::unwrap_used, reason = "a failure of the setup ends the benchmark")]
-
 use std::io::{self, Write};
 use std::time::Duration;
 

@@ -9,11 +9,7 @@
 //! The speed of the disk is measured in the same run and printed first. The only assertion is that
 //! every purge is accepted.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::cast_possible_truncation,
-    reason = "whatever fails ends the benchmark, and an index is small"
-)]
+#![expect(clippy::cast_possible_truncation, reason = "an index is small")]
 
 use std::fs::File;
 use std::io::Write;

@@ -56,7 +56,7 @@ async fn visit(url: String, number: usize, choose: Choose, stop: CancellationTok
                 None => Client::http1(&url).await?,
             };
             let reply = client.send(request).await?;
-            kept = Some(client).filter(|_| reply.header("connection") != Some("close"));
+            kept = (reply.header("connection") != Some("close")).then_some(client);
             Ok::<_, ClientError>((reply.status.as_u16(), reply.body.len()))
         };
         match exchange.await {

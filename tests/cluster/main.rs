@@ -1,12 +1,5 @@
 //! End-to-end tests with the real program: complete clusters and single edges.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a failing helper fails its test"
-)]
-
 mod bad_input;
 mod cache_hits;
 mod command_line;

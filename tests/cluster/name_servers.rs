@@ -24,7 +24,6 @@ const SERVFAIL: u8 = 2;
 const NXDOMAIN: u8 = 3;
 
 /// Whether this process is in the namespaces. Otherwise it runs `test` there.
-#[expect(clippy::print_stdout, reason = "tells that the test was skipped")]
 fn enter_namespaces(test: &str) -> bool {
     if std::env::var_os(IS_INSIDE).is_some() {
         return true;

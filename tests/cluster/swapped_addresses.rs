@@ -51,7 +51,6 @@ fn set_address(edge: &EdgeProcess, host: u8) {
 }
 
 /// An edge for the origin `shop:PORT`, with an `/etc/hosts` of its own. `None`: not allowed here.
-#[expect(clippy::print_stdout, reason = "tells that the test was skipped")]
 async fn start_edge_with_hosts(port: u16) -> Option<EdgeProcess> {
     let unshare = ["--map-root-user", "--mount"];
     if !Command::new("unshare").args(unshare).arg("true").status().is_ok_and(|it| it.success()) {

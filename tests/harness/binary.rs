@@ -20,7 +20,8 @@ fn find_program() -> Result<PathBuf, String> {
         return Ok(program.into());
     }
     let test = env::current_exe().unwrap();
-    let program = test.ancestors().nth(2).unwrap().join("meridian"); // target/PROFILE/deps/TEST
+    // The test is target/PROFILE/build/PACKAGE/HASH/out/TEST.
+    let program = test.ancestors().nth(5).unwrap().join("meridian");
     if !program.is_file() {
         return Err(format!("{} is missing", program.display()));
     }

@@ -27,12 +27,6 @@
 //!   children remain.
 //! - Nothing listens on a fixed port.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "whatever fails in here fails the test that called it, with its backtrace"
-)]
-
 pub mod size;
 pub mod traffic;
 pub mod wait;
@@ -68,3 +62,5 @@ pub mod tls;
 pub mod tokens;
 
 pub mod linear;
+
+use meridian_features as _;

@@ -1,7 +1,6 @@
 //! A scripted origin that records requests.
 
 use std::collections::{HashMap, VecDeque};
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -299,7 +298,7 @@ async fn accept(listener: TcpListener, state: Arc<State>, stop: CancellationToke
 async fn answer(
     state: Arc<State>,
     request: Request<Incoming>,
-) -> Result<Response<ScriptedBody>, Infallible> {
+) -> Result<Response<ScriptedBody>, !> {
     let (head, body) = request.into_parts();
     let path = head.uri.path_and_query().map_or("*", |path| path.as_str()).to_owned();
     let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();

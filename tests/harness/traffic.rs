@@ -1,7 +1,5 @@
 //! Reads the traffic reports of an edge, and runs trials at it.
 
-#![expect(clippy::indexing_slicing, reason = "a panic is a test's verdict")]
-
 use serde_json::{Value, json};
 
 use crate::client::Client;

@@ -3,13 +3,6 @@
 //! `tests/run --release` repeats [`caching`], [`control_plane`], [`functions`], [`origin_failures`],
 //! [`proxy`], [`reports`] and [`rules`] over TLS.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a failing helper fails its test"
-)]
-
 mod access;
 mod buckets;
 mod caching;

@@ -9,11 +9,6 @@
 //! purges; time; and lost messages. A failed fetch answers no request, except with a last-resort
 //! copy ([`last_resort`]). [`owner`] adds the region cache and soft purges, and [`unsafe_method`] a POST.
 
-#![expect(
-    clippy::indexing_slicing,
-    reason = "a step points at a flight of the world it is taken in"
-)]
-
 mod last_resort;
 mod owner;
 mod unsafe_method;

@@ -2,7 +2,6 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic is a test's verdict")]
 
-use std::convert::Infallible;
 use std::path::Path;
 
 use meridian_config::edge::site_json::{site_from_json, stored_site_from_json};
@@ -79,7 +78,7 @@ fn secrets_keep_their_places() {
         let mut places = Vec::new();
         let Ok(()) = replace_secrets(&mut site, &mut |place, _| {
             places.push(place.to_owned());
-            Ok::<_, Infallible>(None)
+            Ok::<_, !>(None)
         });
         assert_eq!(places, ["rule.passwords.users.anna", "rule.passwords.htpasswd"]);
     }

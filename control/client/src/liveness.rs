@@ -20,7 +20,6 @@ pub mod resume;
 #[cfg(test)]
 mod tests;
 
-use std::convert::Infallible;
 use std::fmt;
 use std::future::pending;
 use std::io::ErrorKind;
@@ -83,7 +82,7 @@ pub struct ProbeTarget {
 pub struct Liveness {
     prober: Arc<Prober>,
     /// The probe task, started on first use.
-    task: Arc<OnceLock<JoinSet<Infallible>>>,
+    task: Arc<OnceLock<JoinSet<!>>>,
 }
 
 struct Prober {
@@ -158,7 +157,7 @@ impl Liveness {
 
     /// Probes the edges that a request may fail over to while it waits for this one, so that it does
     /// not wait for their probe timeouts one after the other. Never returns.
-    pub async fn probe_fallbacks(&self, fallbacks: impl Iterator<Item = &Self>) -> Infallible {
+    pub async fn probe_fallbacks(&self, fallbacks: impl Iterator<Item = &Self>) -> ! {
         sleep(self.prober.ticks(TICKS_BETWEEN_PROBES)).await;
         let _subscriptions: Vec<_> = fallbacks.map(Self::subscribe).collect();
         pending().await
@@ -208,7 +207,7 @@ impl Prober {
         }
     }
 
-    async fn run(self: Arc<Self>) -> Infallible {
+    async fn run(self: Arc<Self>) -> ! {
         // Kept between probes, because an edge at its connection limit accepts no new one.
         let mut connection = None;
         loop {

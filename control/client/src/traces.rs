@@ -205,7 +205,7 @@ impl ClientLimit {
             let count = if window >> 32 == second { window & Self::COUNT_MASK } else { 0 };
             (count < self.max).then_some(second << 32 | (count + 1))
         };
-        self.window.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).is_ok()
+        self.window.try_update(Ordering::Relaxed, Ordering::Relaxed, increment).is_ok()
     }
 }
 

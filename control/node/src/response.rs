@@ -3,7 +3,6 @@
 //! # Invariants
 //! - Every response forbids storing, as it describes only the current state.
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{self, Poll};
@@ -40,12 +39,12 @@ impl From<Bytes> for Body {
 
 impl hyper::body::Body for Body {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         context: &mut task::Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         match self.get_mut() {
             Self::Complete(full) => Pin::new(full).poll_frame(context),
             Self::Stream(chunks, last) => chunks.poll_recv(context).map(|chunk| {

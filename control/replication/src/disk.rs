@@ -108,10 +108,7 @@ impl Disk for FsDisk {
         let opened = options.read(true).write(true).create(true).truncate(false).open(&file);
         let opened = opened.and_then(|opened| sync_dir(&self.path).map(|()| opened));
         match opened {
-            Ok(opened) => match FileBackend::new(opened) {
-                Ok(backend) => Ok(Box::new(backend)),
-                Err(error) => Err(open_error(file, error)),
-            },
+            Ok(opened) => Ok(Box::new(FileBackend::new(opened))),
             Err(source) => Err(StoreError::File { file, source }),
         }
     }

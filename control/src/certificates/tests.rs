@@ -112,7 +112,7 @@ impl AcmeStore for Arc<Memory> {
             self.judge(&change.key, &change.condition)?;
             let uses = |count: &AtomicU64| {
                 let one_less = |left: u64| left.checked_sub(1);
-                count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less).is_ok()
+                count.try_update(Ordering::Relaxed, Ordering::Relaxed, one_less).is_ok()
             };
             if change.key.starts_with("tls/order/") && !uses(&self.takes) && uses(&self.short) {
                 return Err(OperationError::NoQuorum);

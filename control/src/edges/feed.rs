@@ -364,10 +364,7 @@ impl StreamWriter {
         drop(self.sender);
     }
 
-    async fn stream_changes(
-        &mut self,
-        from: StreamStart,
-    ) -> Result<std::convert::Infallible, EndReason> {
+    async fn stream_changes(&mut self, from: StreamStart) -> Result<!, EndReason> {
         let mut first = self.broadcaster.hello_frame().to_bytes();
         self.write_lineage(&mut first);
         match from {

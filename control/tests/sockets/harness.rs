@@ -300,7 +300,7 @@ pub(crate) fn control_config(folder: &Path) -> Control {
 #[cfg(feature = "etcd")]
 type Orderer = Option<crate::etcd_server::EtcdServer>;
 #[cfg(not(feature = "etcd"))]
-type Orderer = Option<std::convert::Infallible>;
+type Orderer = Option<!>;
 
 /// Configures the external engine that the environment selects, so that the same tests run for
 /// every engine.

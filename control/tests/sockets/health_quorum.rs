@@ -27,7 +27,7 @@ impl Beating {
             let (target, secret) = (format!("/v1/edge/{name}/beat"), secret.clone());
             aside(async move {
                 let mut pace = tokio::time::interval(Duration::from_millis(100));
-                for sequence in 1.. {
+                for sequence in 1..=u64::MAX {
                     pace.tick().await;
                     if reaches.load(Ordering::Relaxed) {
                         let body = build_ping(sequence, &serde_json::json!({}));

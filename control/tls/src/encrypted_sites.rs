@@ -9,7 +9,6 @@
 //!   an unchanged site stays unchanged.
 
 use std::borrow::Cow;
-use std::convert::Infallible;
 
 use meridian_config::site_secrets::{has_encrypted, is_encrypted, replace_secrets};
 use meridian_config::stored_site::upgrade_site;
@@ -27,7 +26,7 @@ fn secret_name(site: &str, path: &str) -> String {
 pub fn encrypt_secrets(keyring: &Keyring, site: &str, value: &mut Value) {
     let Ok(()) = replace_secrets(value, &mut |path, text| {
         let encrypted = || keyring.encrypt_deterministic(&secret_name(site, path), text.as_bytes());
-        Ok::<_, Infallible>((!is_encrypted(text)).then(encrypted))
+        Ok::<_, !>((!is_encrypted(text)).then(encrypted))
     });
 }
 
@@ -66,7 +65,7 @@ pub fn decrypt_secrets<'v>(
 pub fn upgrade_encrypted_site(mut site: Value) -> Value {
     let Ok(()) = replace_secrets(&mut site, &mut |path, text| {
         let is_empty = path == "rule.passwords.htpasswd" && is_encrypted_empty(text);
-        Ok::<_, Infallible>(is_empty.then(String::new))
+        Ok::<_, !>(is_empty.then(String::new))
     });
     upgrade_site(site)
 }

@@ -9,8 +9,6 @@
 //!   order. So it never resolves to the secret of another rule.
 //! - It looks like an encrypted value, which nodes reject instead of using it as a secret.
 
-use std::convert::Infallible;
-
 use aws_lc_rs::digest::{SHA256, digest};
 use meridian_config::hex;
 use meridian_config::site_secrets::{is_encrypted, redact_site, replace_secrets};
@@ -33,7 +31,7 @@ fn list_secrets(site: &Value) -> Vec<(String, String)> {
     let mut all = Vec::new();
     let Ok(()) = replace_secrets(&mut site.clone(), &mut |path, text| {
         all.push((path.to_owned(), text.to_owned()));
-        Ok::<_, Infallible>(None)
+        Ok::<_, !>(None)
     });
     all
 }
@@ -63,7 +61,7 @@ pub fn redact(site: &mut Value) {
     let mut number = 0;
     let Ok(()) = replace_secrets(site, &mut |_, text| {
         number += 1;
-        Ok::<_, Infallible>((!is_encrypted(text)).then(|| format!("{prefix}{number}")))
+        Ok::<_, !>((!is_encrypted(text)).then(|| format!("{prefix}{number}")))
     });
 }
 

@@ -113,7 +113,7 @@ impl CursorData {
     pub fn encode(&self) -> Cursor {
         let Self { cluster, incarnation, at } = self.clone();
         let encoded = EncodedCursor { version: VERSION, cluster, incarnation, at };
-        let bytes = postcard::to_allocvec(&encoded).expect("cannot fail for plain data");
+        let bytes = postcard::to_vec(&encoded).expect("cannot fail for plain data");
         Cursor(URL_SAFE_NO_PAD.encode(bytes))
     }
 }

@@ -507,8 +507,8 @@ impl Lab {
     /// Ends abandoned experiments and removes abandoned directories, until it is cancelled.
     pub(crate) async fn run_cleanup(self: &Arc<Self>) {
         self.recover().await;
-        for tick in 0_u32.. {
-            if tick % CLEANUP_EVERY == 0
+        for tick in (0..CLEANUP_EVERY).cycle() {
+            if tick == 0
                 && let Err(error) =
                     spawn_blocking(|| remove_abandoned(&env::temp_dir(), LAB_DIR_PREFIX)).await
             {

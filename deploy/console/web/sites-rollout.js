@@ -9,7 +9,7 @@ import { setText } from "./traffic-common.js";
  * @typedef {import("./sites-common.js").Site} Site
  * @typedef {Record<"requests" | "client_errors" | "server_errors" | "forwarded", number>} Counts
  * @typedef {{ region: string, staged: boolean, before: Counts, now: Counts }} Region
- * @typedef {{ id: number, state: keyof TITLES, stages: string[], stage: number, regions: Region[] } & Record<"by" | "started_at" | "reason" | "diff", string>} Rollout
+ * @typedef {{ id: number, state: keyof typeof TITLES, stages: string[], stage: number, regions: Region[] } & Record<"by" | "started_at" | "reason" | "diff", string>} Rollout
  */
 
 const TITLES = { running: "Rollout in progress", done: "Last rollout: done", rolled_back: "Last rollout: rolled back", aborted: "Last rollout: aborted" };

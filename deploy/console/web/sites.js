@@ -8,7 +8,7 @@ import { openSite } from "./sites-detail.js";
 import { drafts } from "./sites-editor.js";
 import { getCluster } from "./traffic-common.js";
 
-/** @typedef {{ source: keyof SOURCES, settings: { hosts?: string[], default?: boolean, origin?: string, origins?: string[] } }} Listed */
+/** @typedef {{ source: keyof typeof SOURCES, settings: { hosts?: string[], default?: boolean, origin?: string, origins?: string[] } }} Listed */
 
 const MAX_ROWS = 100;
 const NAME = "[a-z0-9\\-]{1,63}";

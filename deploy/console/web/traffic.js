@@ -68,7 +68,7 @@ export function trafficPage(page, { path: [site = "", firstList, range = "", reg
     watching = new AbortController();
     charts.follow({ ...filter }, AbortSignal.any([signal, watching.signal]));
   };
-  const setFilter = (/** @type {keyof filter} */ key) => (/** @type {string} */ value) => {
+  const setFilter = (/** @type {keyof typeof filter} */ key) => (/** @type {string} */ value) => {
     filter[key] = value;
     saveRoute();
     followCharts();

@@ -79,7 +79,7 @@ impl OriginSeries {
 
     /// Requests to the origin between two times, interpolated linearly.
     pub(crate) fn requests_between(&self, from: f64, to: f64) -> Option<f64> {
-        Some(self.requests_until(to)? - self.requests_until(from)?).filter(|_| !self.was_reset)
+        (!self.was_reset).then_some(self.requests_until(to)? - self.requests_until(from)?)
     }
 
     fn requests_until(&self, seconds: f64) -> Option<f64> {

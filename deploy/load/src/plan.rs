@@ -157,7 +157,7 @@ impl FromStr for MemoryList {
             if digits > 0 && has_unit || is_thousands {
                 return Err(cause);
             }
-            ambiguity = ambiguity.or(Some(cause).filter(|_| digits == 3 || after.ends_with('%')));
+            ambiguity = ambiguity.or((digits == 3 || after.ends_with('%')).then_some(cause));
         }
         Ok(Self { sizes: parts.into_iter().map(str::parse).collect::<Result<_, _>>()?, ambiguity })
     }

@@ -50,7 +50,7 @@ impl UpstreamTotals {
                         "hit ratios are not measured: the counters were reset during the run";
                     notes.push(text.to_owned());
                 }
-                Some((before, after)).filter(|_| !series.was_reset)
+                (!series.was_reset).then_some((before, after))
             }
             (_, Err(error)) => {
                 notes.push(format!("hit ratios are not measured: {error}"));

@@ -138,7 +138,7 @@ impl Counter {
 
     fn update(&self, to: impl Fn(u64) -> u64) {
         let changed =
-            self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |full_at| Some(to(full_at)));
+            self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, |full_at| Some(to(full_at)));
         debug_assert!(changed.is_ok(), "the function always returns a value");
     }
 }

@@ -18,7 +18,6 @@
 //! - After a failed write or sync the journal is removed, so that no later start relies on it. A
 //!   new one starts with a snapshot as soon as the disk is writable.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::fs::{self, File};
 use std::io;
@@ -136,9 +135,9 @@ impl Shared {
 pub struct Journal {
     shared: Arc<Shared>,
     /// Disconnects once the first snapshot is on disk or has failed.
-    started: Mutex<Receiver<Infallible>>,
+    started: Mutex<Receiver<!>>,
     /// The writer thread, and a channel that disconnects when it exits.
-    thread: Mutex<Option<(ThreadId, Receiver<Infallible>)>>,
+    thread: Mutex<Option<(ThreadId, Receiver<!>)>>,
 }
 
 impl fmt::Debug for Journal {

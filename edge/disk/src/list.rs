@@ -95,7 +95,8 @@ pub(crate) fn decode(bytes: &[u8], checksums: Checksums) -> DecodedList {
                 if is_synced {
                     list.synced = list.entries.len();
                 }
-                list.entries.extend(entries.chunks_exact(ENTRY_LEN).filter_map(Entry::parse));
+                let (chunks, _) = entries.as_chunks::<ENTRY_LEN>();
+                list.entries.extend(chunks.iter().filter_map(|chunk| Entry::parse(chunk)));
                 let end = at + BATCH_HEADER_LEN + entries.len();
                 if at == list.valid_len {
                     list.valid_len = end;
@@ -124,7 +125,7 @@ fn decode_batch(bytes: &[u8], at: usize, checksums: Checksums) -> Option<(&[u8],
     let is_synced = u32::from_le_bytes(take_array(&mut fields)?) == 1;
     let batch = rest.get(..count.checked_mul(ENTRY_LEN)?.checked_add(BATCH_HEADER_LEN)?)?;
     let is_valid = offset == at as u64 && checksums.verify(checksum, batch.get(8..)?);
-    Some((batch.get(BATCH_HEADER_LEN..)?, is_synced)).filter(|_| is_valid)
+    is_valid.then_some((batch.get(BATCH_HEADER_LEN..)?, is_synced))
 }
 
 /// Re-encodes the list without its corrupt batches.

@@ -1,6 +1,5 @@
 //! The public interface to the responses that an edge stores on disk.
 
-use std::convert::Infallible;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -39,9 +38,9 @@ pub struct DiskStore {
     readers: Arc<ReaderPool>,
     write_rate: u64,
     /// Disconnected when the last thread has ended.
-    threads: Mutex<Receiver<Infallible>>,
+    threads: Mutex<Receiver<!>>,
     /// Disconnected when the threads that write have ended.
-    writers: Mutex<Receiver<Infallible>>,
+    writers: Mutex<Receiver<!>>,
 }
 
 /// Whether the disk cache serves and accepts records.
@@ -115,8 +114,8 @@ impl DiskStore {
         &self,
         options: &Options,
         tick: Option<Duration>,
-        alive: Sender<Infallible>,
-        writing: Sender<Infallible>,
+        alive: Sender<!>,
+        writing: Sender<!>,
     ) -> io::Result<()> {
         let spawn = |name: &str, work: Box<dyn FnOnce() + Send>| {
             let alive = alive.clone();
@@ -373,7 +372,7 @@ impl DiskStore {
         self.wait_for_threads(&self.writers.lock());
     }
 
-    fn wait_for_threads(&self, threads: &Receiver<Infallible>) {
+    fn wait_for_threads(&self, threads: &Receiver<!>) {
         if threads.recv_timeout(CLOSE_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
             let folder = self.segments.dir.path().display();
             warn!(%folder, "stopped the disk cache before all writes finished: the disk does not respond");

@@ -14,13 +14,16 @@ mod streaming;
 mod turns;
 mod world;
 
+use std::process::ExitCode;
+
 /// The argument of the process of a function, which is this program.
 const WORKER: &str = "function-worker";
 
 /// Does nothing unless another test runs it as the process of a function.
 #[test]
-fn function_worker() {
+fn function_worker() -> ExitCode {
     if std::env::args().any(|argument| argument == WORKER) {
-        crate::worker::run();
+        return crate::worker::run();
     }
+    ExitCode::SUCCESS
 }

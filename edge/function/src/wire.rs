@@ -406,7 +406,7 @@ pub(crate) fn parse_headers(text: String) -> Result<HeaderMap, String> {
 pub(crate) fn encode_frame(message: &impl Serialize) -> io::Result<Vec<u8>> {
     let mut frame = Vec::with_capacity(16 << 10);
     frame.resize(PREFIX_LEN, 0);
-    let mut frame = postcard::to_extend(message, frame).map_err(io::Error::other)?;
+    postcard::to_extend(message, &mut frame).map_err(io::Error::other)?;
     let length = u32::try_from(frame.len() - PREFIX_LEN).map_err(io::Error::other)?;
     if let Some(prefix) = frame.first_chunk_mut::<PREFIX_LEN>() {
         *prefix = length.to_le_bytes();

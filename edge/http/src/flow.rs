@@ -80,7 +80,7 @@ impl Reservation {
         }
         let limit = self.budget.limit.load(Relaxed) / share as u32;
         let before = self.bytes;
-        let _always_updated = self.budget.used.fetch_update(Relaxed, Relaxed, |used| {
+        let _always_updated = self.budget.used.try_update(Relaxed, Relaxed, |used| {
             let others = used - before;
             self.bytes = (limit.saturating_sub(others) / 2).clamp(before, wanted);
             Some(others + self.bytes)

@@ -57,7 +57,6 @@ use crate::site::sources::UrlRules;
 use crate::state::Core;
 
 /// The reason why a request has not passed all layers.
-#[expect(clippy::large_enum_variant, reason = "a box would cost each response an allocation")]
 pub(crate) enum Halt {
     Respond(Response<Body>),
     /// The decision is pending. If it allows the request, call [`AccessProgress::complete_step`],

@@ -125,7 +125,7 @@ type KeyExpiries = HashMap<CacheKey, Instant, RandomState>;
 
 #[derive(Default)]
 struct Shard {
-    flights: HashMap<CacheKey, SmallVec<[Arc<Flight>; 1]>, RandomState>,
+    flights: HashMap<CacheKey, SmallVec<Arc<Flight>, 1>, RandomState>,
     uncacheable: KeyExpiries,
     shareable: KeyExpiries,
     /// Remembered failures, in the order of their expiry.

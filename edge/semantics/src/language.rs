@@ -236,7 +236,7 @@ impl Languages {
 fn canonical_text(request: &HeaderMap) -> impl Iterator<Item = u8> + '_ {
     let lines = request.get_all(ACCEPT_LANGUAGE).iter();
     let members = lines.flat_map(|line| list::split_members(line.as_bytes()));
-    members.flat_map(|member| member.text.iter().map(u8::to_ascii_lowercase).chain([b',']))
+    members.flat_map(|member| member.text.iter().map(u8::to_ascii_lowercase).chain(*b","))
 }
 
 /// The index of the site's language that best matches `request`, by lookup (RFC 4647 §3.4). `None`

@@ -240,7 +240,7 @@ impl SelectingValue {
 fn canonical_value<'a>(name: &HeaderName, request: &'a HeaderMap) -> impl Iterator<Item = u8> + 'a {
     let lines = request.get_all(name).iter();
     let members = lines.flat_map(|line: &'a HeaderValue| list::split_members(line.as_bytes()));
-    members.flat_map(|member| member.text.iter().copied().chain([b',']))
+    members.flat_map(|member| member.text.iter().copied().chain(*b","))
 }
 
 /// The content codings that a request accepts, among those that select variants.

@@ -13,7 +13,6 @@
 //! - A failed heartbeat is not retried: the next one contains newer data.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -118,7 +117,7 @@ fn collect_load(edge: &Edge) -> Ping {
 
 impl Heartbeats {
     /// Sends heartbeats to every replica until it is dropped.
-    pub(crate) async fn send_to_all(&self) -> Infallible {
+    pub(crate) async fn send_to_all(&self) -> ! {
         let mut tasks = JoinSet::new();
         for index in 0..self.replicas.len() {
             let heartbeats = self.clone();

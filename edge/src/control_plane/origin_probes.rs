@@ -10,7 +10,6 @@
 //!   responded since: one site must not move the clients of all others. From then on its probes
 //!   count as requests, because it has no clients left to notice a relapse.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,7 +38,7 @@ pub(crate) struct OriginProbes {
 
 impl OriginProbes {
     /// Probes until it is dropped.
-    pub(crate) async fn run(&self, edge: &Edge) -> Infallible {
+    pub(crate) async fn run(&self, edge: &Edge) -> ! {
         let mut last_origin = String::new();
         let mut successes = 0;
         let mut has_reported_failure = false;

@@ -24,7 +24,6 @@ mod resets;
 mod restore;
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -182,7 +181,7 @@ impl ChangeStream {
     }
 
     /// Follows one replica after the other, forever. Cancel-safe.
-    pub(crate) async fn follow(&self, access: ControlAccess<'_>) -> Infallible {
+    pub(crate) async fn follow(&self, access: ControlAccess<'_>) -> ! {
         tokio::select! {
             biased;
             never = self.follow_replicas(access) => never,
@@ -190,7 +189,7 @@ impl ChangeStream {
         }
     }
 
-    async fn follow_replicas(&self, mut access: ControlAccess<'_>) -> Infallible {
+    async fn follow_replicas(&self, mut access: ControlAccess<'_>) -> ! {
         let backoff = Backoff::new(MIN_PAUSE, MAX_PAUSE);
         let mut ring = ReplicaRing::new(access.replicas.len(), backoff, &mut rand::rng());
         // A silent replica that delayed the registration must not use up `control.ready_after`.
@@ -207,7 +206,7 @@ impl ChangeStream {
                 access.identity.wait_for(Option::is_some).await.map(|current| current.clone());
             let (Ok(Some(identity)), Some(replica)) = (current, access.replicas.get(ring.index()))
             else {
-                return pending().await; // the registrar has ended: the edge is stopping
+                pending::<!>().await; // the registrar has ended: the edge is stopping
             };
             let session = Session { replica, identity: &identity };
             let (acks, ack_receiver) = watch::channel(None);
@@ -524,14 +523,14 @@ impl ChangeStream {
         &self,
         session: &Session<'_>,
         mut ack_receiver: watch::Receiver<Option<Ack>>,
-    ) -> Infallible {
+    ) -> ! {
         let mut connection = None;
         let mut backoff = Backoff::new(MIN_PAUSE * 2, MAX_PAUSE);
         let mut acked_count = self.edge.purger.applied_count();
         handover::wait_for(Step::OldClosed).await;
         loop {
             if ack_receiver.changed().await.is_err() {
-                return pending().await; // the stream has ended, and this task ends with it
+                pending::<!>().await; // the stream has ended, and this task ends with it
             }
             loop {
                 let Some(ack) = ack_receiver.borrow_and_update().clone() else { break };

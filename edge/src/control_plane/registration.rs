@@ -13,7 +13,6 @@
 //! this edge. So the edge applies `control_loss` immediately, revalidates each use, and is not
 //! ready until it has registered.
 
-use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -147,7 +146,7 @@ impl Registrar {
     }
 
     /// Runs all exchanges with the replicas, and reconnects when their list changes. Cancel-safe.
-    async fn follow_replicas(&self, stop: &CancellationToken) -> Infallible {
+    async fn follow_replicas(&self, stop: &CancellationToken) -> ! {
         let mut changes = self.replicas.addresses.subscribe();
         let mut heartbeats = Heartbeats {
             edge: Arc::clone(&self.edge),
@@ -187,7 +186,7 @@ impl Registrar {
                     never = heartbeats.origin_probes.run(&self.edge) => match never {},
                     never = self.seeder.run(access()) => match never {},
                 }
-                std::future::pending::<Infallible>().await
+                std::future::pending::<!>().await
             };
             tokio::select! {
                 _ = changes.changed() => {}
@@ -202,10 +201,10 @@ impl Registrar {
     }
 
     /// Pings one replica after the other, forever. Cancel-safe.
-    async fn run_pings(&self, heartbeats: &Heartbeats, state: &mut PingState) -> Infallible {
+    async fn run_pings(&self, heartbeats: &Heartbeats, state: &mut PingState) -> ! {
         loop {
             let Some(replica) = heartbeats.replicas.get(state.ring.index()) else {
-                return std::future::pending().await; // `check` rejects a configuration without replicas
+                std::future::pending::<!>().await; // `check` rejects a configuration without replicas
             };
             let error = match self.ping_replica(heartbeats, replica, state).await {
                 Ok(leader) => {

@@ -4,7 +4,6 @@
 //! all tasks that it gets, and reports them with its next request. A lost report only costs a
 //! second cache lookup.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,11 +56,11 @@ impl Seeder {
     }
 
     /// Fetches whenever there are tasks. Cancel-safe.
-    pub(crate) async fn run(&self, access: ControlAccess<'_>) -> Infallible {
+    pub(crate) async fn run(&self, access: ControlAccess<'_>) -> ! {
         let mut ring = ReplicaRing::new(access.replicas.len(), BACKOFF, &mut rand::rng());
         loop {
             self.wake.notified().await;
-            let Some(replica) = access.replicas.get(ring.index()) else { return pending().await };
+            let Some(replica) = access.replicas.get(ring.index()) else { pending::<!>().await };
             let Some(identity) = access.identity.borrow().clone() else { continue };
             match self.process_tasks(replica, &identity).await {
                 Ok(()) => ring.record_success(),

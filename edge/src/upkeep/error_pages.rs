@@ -4,7 +4,6 @@
 //! before an outage.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -101,7 +100,7 @@ fn list_pages(
     pages
 }
 
-pub(super) async fn refresh_error_pages(edge: Arc<Edge>) -> Option<Infallible> {
+pub(super) async fn refresh_error_pages(edge: Arc<Edge>) -> Option<!> {
     let core = Core::new(&edge, 0).with_source(RequestSource::Seeding);
     let mut sites = edge.sites.load_full();
     let mut pages = list_pages(&core, &sites, BTreeMap::new());

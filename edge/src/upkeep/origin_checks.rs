@@ -1,6 +1,5 @@
 //! Runs the health checks of the currently configured origins.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use meridian_config::edge::Site as SiteConfig;
@@ -14,7 +13,7 @@ use tokio::task::{AbortHandle, JoinSet};
 #[derive(Default)]
 pub(super) struct OriginChecks {
     running: Vec<(Arc<Upstream>, AbortHandle)>,
-    tasks: JoinSet<Option<Infallible>>,
+    tasks: JoinSet<Option<!>>,
 }
 
 impl OriginChecks {

@@ -1,6 +1,5 @@
 //! Samples the counters of all sites into their histories.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ use tokio::time::sleep;
 const BATCH: usize = 100;
 
 /// Samples at multiples of the interval by the wall clock, so that the steps of all edges line up.
-pub(super) async fn sample_traffic(edge: Arc<Edge>) -> Option<Infallible> {
+pub(super) async fn sample_traffic(edge: Arc<Edge>) -> Option<!> {
     let read_clock = || unix_time(edge.clock.now().wall);
     *edge.traffic.history.lock() = TrafficHistory::new(read_clock().as_secs());
     let mut last = read_clock().as_secs() / SAMPLE_SECONDS;

@@ -2,7 +2,6 @@
 //!
 //! [`crate::resilience::health`] judges the results.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,7 +31,7 @@ const MIN_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 pub async fn run_health_checks(
     upstream: Arc<Upstream>,
     find_host: impl Fn(&Upstream) -> Option<String>,
-) -> Option<Infallible> {
+) -> Option<!> {
     let path = upstream.health_check.path.clone()?;
     let mut was_healthy = true;
     loop {

@@ -6,7 +6,7 @@
 //! Absent on purpose: what scripts request, and the fonts and images of style sheets, since only
 //! running and laying out a page would show them. Lazy images load, as for a visitor who scrolls.
 
-use cssparser::{Parser, ParserInput, Token as CssToken};
+use cssparser::{Parser, Token as CssToken};
 use html5gum::{DefaultEmitter, StartTag, Token, Tokenizer};
 
 use crate::css;
@@ -255,8 +255,7 @@ impl Page {
 
     /// Loads the `@import` rules of a style sheet, which only take effect before its first block.
     fn read_imports(&mut self, text: &str) {
-        let mut input = ParserInput::new(text);
-        let mut parser = Parser::new(&mut input);
+        let mut parser = Parser::new(text);
         while let Ok(token) = parser.next().cloned() {
             match token {
                 CssToken::CurlyBracketBlock => return,

@@ -3,7 +3,7 @@
 //! Reads token by token (CSS Syntax 3), so that all other bytes stay unchanged, even in new or
 //! invalid rules.
 
-use cssparser::{ParseError, Parser, ParserInput, Token, serialize_string};
+use cssparser::{ParseError, Parser, Token, serialize_string};
 
 use crate::url_ref::{Edits, UrlRef, UrlRole, Visitor};
 
@@ -20,7 +20,7 @@ enum StringContext {
 /// Passes the URLs of a style sheet or of declarations in `text` to `visit`.
 pub(crate) fn rewrite(base: &str, text: &str, visit: &mut Visitor<'_>) -> Option<String> {
     let mut rewriter = Rewriter { base, text, visit, edits: Edits::default() };
-    rewriter.visit_block(&mut Parser::new(&mut ParserInput::new(text)), StringContext::Text);
+    rewriter.visit_block(&mut Parser::new(text), StringContext::Text);
     rewriter.edits.apply(text)
 }
 
@@ -33,7 +33,7 @@ struct Rewriter<'r, 'v> {
 
 impl Rewriter<'_, '_> {
     /// Reads the rest of the current block.
-    fn visit_block(&mut self, parser: &mut Parser<'_, '_>, context: StringContext) {
+    fn visit_block(&mut self, parser: &mut Parser<'_>, context: StringContext) {
         // The at-rule whose prelude (up to a semicolon or block) is being read. URLs are treated
         // differently there.
         let mut prelude: Option<AtRule> = None;
@@ -85,8 +85,8 @@ impl Rewriter<'_, '_> {
         }
     }
 
-    fn visit_nested(&mut self, parser: &mut Parser<'_, '_>, context: StringContext) {
-        let result: Result<(), ParseError<'_, ()>> = parser.parse_nested_block(|parser| {
+    fn visit_nested(&mut self, parser: &mut Parser<'_>, context: StringContext) {
+        let result: Result<(), ParseError<()>> = parser.parse_nested_block(|parser| {
             self.visit_block(parser, context);
             Ok(())
         });

@@ -3,7 +3,6 @@
 //! Uses a conforming tokenizer that reports the position of each attribute, so that all other bytes
 //! stay unchanged.
 
-use std::convert::Infallible;
 use std::ops::Range;
 
 use html5gum::emitters::callback::{CallbackEmitter, CallbackEvent};
@@ -73,7 +72,7 @@ pub(crate) fn rewrite(
             CallbackEvent::EndTag { .. } => rewriter.visit_end_tag(span.end),
             _ => {}
         }
-        None::<Infallible>
+        None::<!>
     };
     let mut emitter = CallbackEmitter::new(on_event);
     emitter.naively_switch_states(!is_xml); // for scripts and styles, which contain no tags in HTML

@@ -310,7 +310,8 @@ impl OrderStore {
     /// The order with this number.
     pub(crate) fn get(&self, number: u64) -> Result<Option<Order>, OrderStoreError> {
         let transaction = self.database.begin_read()?;
-        let row = transaction.open_table(ORDERS)?.get(number)?;
+        let orders = transaction.open_table(ORDERS)?;
+        let row = orders.get(number)?;
         Ok(row.map(|row| serde_json::from_slice(row.value())).transpose()?)
     }
 
@@ -363,7 +364,7 @@ mod tests {
     use std::sync::Arc;
 
     use parking_lot::Mutex;
-    use redb::{Database, StorageBackend};
+    use redb::{BackendError, Database, StorageBackend};
     use tempfile::TempDir;
 
     use super::{
@@ -457,30 +458,30 @@ mod tests {
     }
 
     impl StorageBackend for Disk {
-        fn len(&self) -> Result<u64, io::Error> {
+        fn len(&self) -> Result<u64, BackendError> {
             Ok(self.0.lock().bytes.len() as u64)
         }
 
-        fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
+        fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
             let offset = usize::try_from(offset).unwrap();
             out.copy_from_slice(&self.0.lock().bytes[offset..offset + out.len()]);
             Ok(())
         }
 
-        fn set_len(&self, length: u64) -> Result<(), io::Error> {
+        fn set_len(&self, length: u64) -> Result<(), BackendError> {
             self.0.lock().bytes.resize(usize::try_from(length).unwrap(), 0);
             Ok(())
         }
 
-        fn sync_data(&self) -> Result<(), io::Error> {
+        fn sync_data(&self) -> Result<(), BackendError> {
             Ok(())
         }
 
-        fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), io::Error> {
+        fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), BackendError> {
             let mut disk = self.0.lock();
             let blocks = offset / 4_096..(offset + bytes.len() as u64).div_ceil(4_096);
             if disk.is_full && blocks.clone().any(|block| !disk.used.contains(&block)) {
-                return Err(io::ErrorKind::StorageFull.into());
+                return Err(io::Error::from(io::ErrorKind::StorageFull).into());
             }
             disk.used.extend(blocks);
             let offset = usize::try_from(offset).unwrap();

@@ -57,7 +57,7 @@ impl Case {
             }
             _ => (Drain::Region(remote), Some(Cut::Everything(remote))),
         };
-        let drain = Some(drain).filter(|_| kind == 2 || number < 3 || random.random_bool(0.6));
+        let drain = (kind == 2 || number < 3 || random.random_bool(0.6)).then_some(drain);
         let has_region_cache = edges > 1 && random.random_bool(0.7);
         Self { regions, edges, has_region_cache, shield, drain, cut, seed: random.random() }
     }

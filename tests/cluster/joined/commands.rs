@@ -1,6 +1,5 @@
 //! Every command that calls a cluster works on one from `init`, and names a missing quorum.
 
-use std::convert::Infallible;
 use std::fs;
 
 use futures_util::future::join_all;
@@ -78,7 +77,7 @@ async fn run_command(cluster: &InitCluster, origin: &str, command: &str) -> Proc
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let traffic = eventually("the trial has ended", WAIT_TIMEOUT * 2, async || {
         cluster.node("fra-1").get("/").await;
-        None::<Infallible>
+        None::<!>
     });
     tokio::select! {
         ended = cluster.run(&words) => ended,

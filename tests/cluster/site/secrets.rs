@@ -1,6 +1,5 @@
 //! Secrets of a site, while all is done with it that commands and APIs offer: no output and no file has them.
 
-use std::convert::Infallible;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -50,7 +49,7 @@ fn site(origin: &str) -> Value {
     let mut texts = Vec::new();
     let Ok(()) = replace_secrets(&mut site.clone(), &mut |_, text| {
         texts.push(text.to_owned());
-        Ok::<_, Infallible>(None)
+        Ok::<_, !>(None)
     });
     let is_there = texts.iter().zip(TEXTS).all(|(text, secret)| text.contains(secret));
     assert!(is_there && texts.len() == SECRETS.len(), "a place without a test: {texts:?}");

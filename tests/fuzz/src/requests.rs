@@ -3,7 +3,6 @@
 //! An input is the bytes of a connection.
 
 use std::cell::{Cell};
-use std::convert::{Infallible};
 use std::future::pending;
 use std::pin::{Pin};
 
@@ -157,7 +156,7 @@ fn parse_with_hyper(bytes: &[u8]) -> Option<Parsed> {
     // Without a response, hyper does not go on to the next request.
     let service = service_fn(|request: Request<Incoming>| {
         received.set(Some(request));
-        pending::<Result<Response<String>, Infallible>>()
+        pending::<Result<Response<String>, !>>()
     });
     let mut connection = Builder::new().serve_connection(pipe.clone(), service);
     let (mut request, mut is_over) = (None, false);

@@ -1,7 +1,6 @@
 //! Origins that choose HTTP/2: shared connections, bodies in both directions, and requests that such an origin
 //! does not look at.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -227,8 +226,7 @@ async fn serve_only_http2(listener: TcpListener, authority: &TestAuthority, send
             if has_http2 || sends_alert { vec![b"h2".to_vec()] } else { Vec::new() };
         let stream = start.into_stream(Arc::new(config)).await;
         if has_http2 {
-            let service =
-                service_fn(|_| async { Ok::<_, Infallible>(Response::new(String::new())) });
+            let service = service_fn(|_| async { Ok::<_, !>(Response::new(String::new())) });
             let builder = http2::Builder::new(TokioExecutor::new());
             drop(builder.serve_connection(TokioIo::new(stream.unwrap()), service).await);
         }
@@ -288,7 +286,7 @@ async fn server(
                         if is_last {
                             enough.notify_one();
                         }
-                        Ok::<_, Infallible>(Response::new(Full::new(body)))
+                        Ok::<_, !>(Response::new(Full::new(body)))
                     }
                 });
                 let mut builder = http2::Builder::new(TokioExecutor::new());

@@ -142,8 +142,8 @@ impl System {
         let may_invalidate = is_sent && (!is_waiting || self.design == Design::EdgeFirst);
         let is_due = may_invalidate && !edge.is_invalidated;
         add("the edge invalidates", is_due, &|next| next.tiers[EDGE].invalidate());
-        for tier in 0..self.origin {
-            add("a client misses", world.tiers[tier].stored.is_none(), &|next| {
+        for (tier, cache) in world.tiers.iter().enumerate().take(self.origin) {
+            add("a client misses", cache.stored.is_none(), &|next| {
                 self.join_fetch(next, tier);
             });
         }

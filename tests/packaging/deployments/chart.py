@@ -2,9 +2,9 @@
 
 import json
 import re
+import tomllib
 from pathlib import Path
 
-import tomllib
 import yaml
 from commands import expect_failure, run
 from manifests import APPLICATION, EXTENDED, JOINED, RELEASED, TEMPLATE, render, run_check

@@ -75,7 +75,8 @@ def wait_for_cluster(host: Host) -> None:
         states = sorted(node["state"] for node in json.loads(listed or '{"nodes": []}')["nodes"])
         return states == ["follower"] * 2 + ["healthy"] * 3 + ["leader"]
     wait_until("three replicas and three edges", is_complete)
-    wait_until("no problems", lambda: host.attempt("docker compose exec console /meridian status --check").returncode == 0)
+    check = "docker compose exec console /meridian status --check"
+    wait_until("no problems", lambda: host.attempt(check).returncode == 0)
 
 
 def expect_refusal(host: Host, variables: str, reason: str) -> None:
@@ -89,7 +90,8 @@ def check_setup(hosts: list[Host], visitors: Visitors) -> None:
     counts = follow_guide(hosts, "Several hosts")
     assert max(counts.values()) <= 3, counts
     for host, region in zip(hosts, REGIONS, strict=True):
-        wait_until(f"a hit in {region}", lambda host=host, region=region: f"{region}-1; hit" in visitors.fetch(host, "/").cache)
+        wait_until(f"a hit in {region}",
+                   lambda host=host, region=region: f"{region}-1; hit" in visitors.fetch(host, "/").cache)
         wait_for_cluster(host)
     print(f"three regions serve HTTPS after {', '.join(str(counts[host]) for host in hosts)} commands on their hosts")
 
@@ -106,7 +108,8 @@ def check_damaged_replica(hosts: list[Host], visitors: Visitors) -> None:
     """It is the replica of the host that applies the site. While another host is upgraded, there is no majority."""
     first = hosts[0]
     first.damage_replica("control", "data")
-    (first.directory / "config/site.toml").write_text(f'{DEFAULT_SITE}[[rule]]\nwhen.path = "/old"\nrespond.status = 410\n')
+    rule = '[[rule]]\nwhen.path = "/old"\nrespond.status = 410\n'
+    (first.directory / "config/site.toml").write_text(DEFAULT_SITE + rule)
     check_upgrades(hosts, visitors, " with a damaged replica")
     assert first.count_restarts("control") > 0
     for host in hosts:

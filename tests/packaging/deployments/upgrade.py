@@ -21,7 +21,8 @@ def install_files(host: Host) -> None:
     host.directory = shutil.copytree("deploy/app", host.directory / "app", ignore=shutil.ignore_patterns(".env"))
     (host.directory / ".env").write_text(f"ORIGIN=http://{OUTSIDE}:8000\nDOMAIN={DOMAIN}\nCERTIFICATE=local\n")
     # Its image would have to be pulled.
-    (host.directory / "compose.override.yaml").write_text(json.dumps({"services": {"prometheus": {"profiles": ["no"]}}}))
+    override = {"services": {"prometheus": {"profiles": ["no"]}}}
+    (host.directory / "compose.override.yaml").write_text(json.dumps(override))
     host.run("../prepare")
 
 

@@ -105,9 +105,10 @@ class Visitors:
                     self.errors.append((host, f"{reply.status} {reply.body.strip()[:150]}"))
                     return "failed"
                 versions = range(min_version, self.application.version + 1)
+                expected = [f"{version} {path} {user or 'everyone'}" for version in versions]
                 with self.lock:
                     self.pages += 1
-                    if reply.status != 200 or reply.body not in [f"{it} {path} {user or 'everyone'}" for it in versions]:
+                    if reply.status != 200 or reply.body not in expected:
                         self.wrong_pages.append(f"{time.strftime('%T')} {host}, {path}, {versions}: {reply}")
         return "slow" if time.monotonic() - start > SLOW_SECONDS else "ok"
 

@@ -12,8 +12,6 @@
 //!   Pages in `operate` also run on a cluster from `meridian init`
 //! - `<!-- cluster with default timeouts: OPTIONS -->`: the same, for a page that waits for failures
 
-#![expect(clippy::unwrap_used, clippy::panic, reason = "a panic is a test's verdict")]
-
 mod markdown;
 mod pages;
 mod session;

@@ -12,8 +12,6 @@
 //! Not here: anything that rustfmt and clippy check, and the rules of single roles, which have
 //! their own tests. Each law has a negative control: a text that violates it and must be rejected.
 
-#![expect(clippy::unwrap_used, reason = "a panic is a test's verdict")]
-
 mod breach;
 
 mod modules;

@@ -155,7 +155,8 @@ pub(crate) fn package(package: &Package) -> Vec<Breach> {
             breach(format!("has a {key} of its own"), "what packages share stands in the root");
         }
     }
-    if !inherits(package.manifest.get("lints")) {
+    // That package exists to have unused dependencies.
+    if !inherits(package.manifest.get("lints")) && package.folder != "deploy/features" {
         breach("has lints of its own".to_owned(), "lints stand in the root");
     }
     for (name, dependency) in dependencies(&package.manifest) {

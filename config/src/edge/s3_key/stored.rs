@@ -2,7 +2,6 @@
 //! store in a `.env`, INI, YAML or shell file.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 
 use serde_json::Value;
 
@@ -30,7 +29,7 @@ pub fn migrate_bucket_keys(site: &mut Value) {
     let Ok(()) = replace_secrets(site, &mut |place, text| {
         let is_key = matches!(place, "s3.key" | "upstream.s3.key");
         let is_former = is_key && text.parse::<S3Key>().is_err();
-        Ok::<_, Infallible>(is_former.then(|| migrate_key(text)).flatten())
+        Ok::<_, !>(is_former.then(|| migrate_key(text)).flatten())
     });
 }
 

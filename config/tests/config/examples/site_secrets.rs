@@ -1,7 +1,6 @@
 //! Each text in a site is a secret, which `SECRETS` names, or is listed here.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 
 use meridian_config::edge::Site;
 use meridian_config::site_secrets::{SECRETS, replace_secrets};
@@ -133,7 +132,7 @@ fn debug_output_has_no_secret() {
     let (mut site, mut places) = (json!(full_site()), Vec::new());
     let Ok(()) = replace_secrets(&mut site, &mut |place, _| {
         places.push(place.to_owned());
-        Ok::<_, Infallible>(Some(format!("SECRET-{}", places.len())))
+        Ok::<_, !>(Some(format!("SECRET-{}", places.len())))
     });
     assert_eq!(places.len(), SECRETS.len(), "a line of SECRETS names no key: {places:?}");
     let site: Site = serde_json::from_value(site).unwrap();

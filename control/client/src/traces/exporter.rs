@@ -5,7 +5,6 @@
 //! - At most [`QUEUE_SIZE`] spans are queued, and one batch is in flight.
 //! - A collector that fails is reported once, and once more when it works again.
 
-use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -54,7 +53,7 @@ pub(super) struct Exporter {
     queue: SpanQueue,
     shutdown: CancellationToken,
     /// Closed when the thread has ended.
-    ended: Mutex<Receiver<Infallible>>,
+    ended: Mutex<Receiver<!>>,
 }
 
 impl Exporter {

@@ -98,8 +98,8 @@ fn renew_id_if_copied(disk: &dyn Disk, log: &Log, id: &str) -> Result<(), StoreE
     let file_error = |source| StoreError::File { file: disk.dir().join(MARKER_FILE), source };
     disk.create_empty(MARKER_FILE).map_err(file_error)?;
     let marker = disk.open_raw(MARKER_FILE)?;
-    marker.set_len(8).map_err(file_error)?;
-    marker.write(0, &read_time()).and_then(|()| marker.sync_data()).map_err(file_error)
+    let written = marker.set_len(8).and_then(|()| marker.write(0, &read_time()));
+    written.and_then(|()| marker.sync_data()).map_err(|error| file_error(error.into()))
 }
 
 #[cfg(test)]

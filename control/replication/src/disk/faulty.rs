@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use redb::{Builder, Database, StorageBackend};
+use redb::{BackendError, Builder, Database, StorageBackend};
 
 use crate::disk::write_status::WriteStatus;
 use crate::disk::{Disk, FileMetadata, open_error};
@@ -235,27 +235,27 @@ impl FileHandle {
 }
 
 impl StorageBackend for FileHandle {
-    fn len(&self) -> Result<u64, io::Error> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.check_power()?;
         Ok(self.file.0.lock().visible.len() as u64)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.check_power()?;
         let offset = usize::try_from(offset).unwrap();
         let content = self.file.0.lock();
         match content.visible.get(offset..offset + out.len()) {
             Some(bytes) => out.copy_from_slice(bytes),
-            None => return Err(io::ErrorKind::UnexpectedEof.into()),
+            None => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
         }
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> Result<(), io::Error> {
-        self.apply_write(Write::Length(usize::try_from(len).unwrap()))
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(self.apply_write(Write::Length(usize::try_from(len).unwrap()))?)
     }
 
-    fn sync_data(&self) -> Result<(), io::Error> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.check_power()?;
         let mut faults = self.faults.lock();
         if let Some(left) = &mut faults.syncs_left {
@@ -263,7 +263,7 @@ impl StorageBackend for FileHandle {
                 Some(rest) => *left = rest,
                 None => {
                     faults.off = true;
-                    return Err(io::Error::other("the power goes"));
+                    return Err(io::Error::other("the power goes").into());
                 }
             }
         }
@@ -275,7 +275,7 @@ impl StorageBackend for FileHandle {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
-        self.apply_write(Write::Bytes(usize::try_from(offset).unwrap(), data.to_owned()))
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        Ok(self.apply_write(Write::Bytes(usize::try_from(offset).unwrap(), data.to_owned()))?)
     }
 }

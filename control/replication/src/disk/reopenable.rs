@@ -69,7 +69,7 @@ impl ReopenableDb {
 
 #[cfg(test)]
 mod tests {
-    use redb::TableDefinition;
+    use redb::{ReadableTable as _, TableDefinition};
 
     use super::ReopenableDb;
     use crate::disk::faulty::{FaultState, FaultyDisk};

@@ -25,7 +25,7 @@ mod tests {
     use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
     use openraft::network::RPCOption;
     use openraft::raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
     };
     use openraft::storage::RaftLogStorage;
     use openraft::{Membership, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
@@ -55,7 +55,7 @@ mod tests {
             &mut self,
             _request: AppendEntriesRequest<TypeConfig>,
             _option: RPCOption,
-        ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
             std::future::pending().await
         }
 

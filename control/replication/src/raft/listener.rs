@@ -26,7 +26,7 @@ use meridian_edge_http::client_body::ClientBody;
 use openraft::alias::SnapshotOf;
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest,
 };
 use openraft::{LinearizerOption, ReadPolicy};
@@ -39,8 +39,8 @@ use crate::disk::space::DiskSpace;
 use crate::net::replica_secret::authenticate_replica;
 use crate::raft::network::{LeaseOutstanding, PeerClient};
 use crate::raft::rpc::{
-    self, Freshness, InstallRequest, ReadIndexRequest, ReadIndexResponse, ReplicaInfo, Rpc,
-    parse_node_header,
+    self, AppendResponse, Freshness, InstallRequest, ReadIndexRequest, ReadIndexResponse,
+    ReplicaInfo, Rpc, parse_node_header,
 };
 use crate::raft::snapshot::SnapshotFile;
 use crate::raft::state::{Raft, is_initialized, read_raft_state};
@@ -219,10 +219,12 @@ impl RaftListener {
 
     async fn handle_append(&self, sender: u64, body: &Bytes) -> Result<ApiResponse, ApiError> {
         let request: AppendEntriesRequest<TypeConfig> = parse_body(body)?;
-        let appended = self.raft.append_entries(request).await;
-        if let Ok(appended) = &appended
-            && !matches!(appended, AppendEntriesResponse::HigherVote(_))
-        {
+        let appended = self.raft.append_entries(request).await.map(|result| match result {
+            Ok(_) => AppendResponse::Success,
+            Err(AppendError::Conflict { .. }) => AppendResponse::Conflict,
+            Err(AppendError::HigherVote(vote)) => AppendResponse::HigherVote(vote),
+        });
+        if let Ok(AppendResponse::Success | AppendResponse::Conflict) = &appended {
             let received = Some((sender, sys::now()));
             *self.last_leader_contact.lock() = received;
             self.client.stalls.record_contact();

@@ -25,7 +25,7 @@ use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use parking_lot::{Mutex, MutexGuard};
-use redb::WriteTransaction;
+use redb::{ReadableTable as _, WriteTransaction};
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 

@@ -16,15 +16,15 @@ use meridian_config::control::raft::Raft as Limits;
 use meridian_config::units::NodeName;
 use meridian_control_node::replica_names::record_name;
 use meridian_control_node::sys;
-use openraft::alias::{LogIdOf, SnapshotOf, VoteOf};
+use openraft::alias::{SnapshotOf, VoteOf};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{
     NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable,
 };
 use openraft::network::{RPCOption, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
@@ -35,7 +35,7 @@ use tokio::task::JoinSet;
 use crate::machine::Machine;
 use crate::metrics::RaftMetrics;
 use crate::net::replica_client::{CallError, ReplicaClient};
-use crate::raft::rpc::{self, Envelope, InstallRequest, Rpc};
+use crate::raft::rpc::{self, AppendResponse, Envelope, InstallRequest, Rpc};
 use crate::raft::snapshot::SnapshotFile;
 use crate::raft::stalls::Stalls;
 use crate::raft::types::{Replica, TypeConfig};
@@ -307,7 +307,7 @@ impl PeerConnection {
 type Append = AppendEntriesRequest<TypeConfig>;
 
 /// The results of a stream of append messages.
-type AppendResults<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RaftRpcError>>;
+type AppendResults<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RaftRpcError>>;
 
 /// Drops messages without entries if a later one within [`COMMIT_NOTICE_DELAY`] includes their content.
 fn coalesce_appends(input: impl Stream<Item = Append> + Unpin) -> impl Stream<Item = Append> {
@@ -344,27 +344,31 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         &mut self,
         mut request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RaftRpcError> {
+    ) -> Result<AppendResult<TypeConfig>, RaftRpcError> {
         let limits = &self.client.limits;
         // A late heartbeat is useless, but entries may have to wait for the follower's disk.
         let limit =
             if request.entries.is_empty() { option.soft_ttl() } else { limits.rpc_timeout.get() };
         let max_size = limits.message_size.to_usize();
-        let mut truncated_at: Option<LogIdOf<TypeConfig>> = None;
         let mut body = rpc::encode_body(&request);
-        // Halves the entries until the message fits. `PartialSuccess` makes openraft send the rest.
+        // Halves the entries until the message fits. openraft sends what is not acknowledged.
         while body.len() > max_size && request.entries.len() > 1 {
             request.entries.truncate(request.entries.len() / 2);
-            truncated_at = request.entries.last().map(|entry| entry.log_id);
             body = rpc::encode_body(&request);
         }
         let response = self.request(Rpc::Append, body, RPCTypes::AppendEntries, limit).await?;
-        Ok(match (response, truncated_at) {
-            (AppendEntriesResponse::Success, Some(last)) => {
-                AppendEntriesResponse::PartialSuccess(Some(last))
+        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+        match (response, request.prev_log_id) {
+            (AppendResponse::Success, _) => Ok(Ok(last)),
+            (AppendResponse::HigherVote(vote), _) => Ok(Err(AppendError::HigherVote(vote))),
+            (AppendResponse::Conflict, Some(log_id)) => {
+                Ok(Err(AppendError::Conflict { log_id, hint: None }))
             }
-            (response, _) => response,
-        })
+            (AppendResponse::Conflict, None) => {
+                let error = std::io::Error::other("a conflict before the start of the log");
+                Err(RPCError::Network(NetworkError::new(&error)))
+            }
+        }
     }
 
     async fn vote(

@@ -11,7 +11,6 @@ use meridian_control_node::tokens::{Fingerprint, format_bearer};
 use meridian_control_wire::secret::Secret;
 use openraft::Config;
 use openraft::alias::LogIdOf;
-use openraft::errors::Fatal;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -148,7 +147,7 @@ fn open_files(
     Ok((log, writer, machine, state))
 }
 
-fn startup_error(error: &Fatal<TypeConfig>, dir: &Path) -> RunError {
+fn startup_error(error: &dyn std::error::Error, dir: &Path) -> RunError {
     RunError::Replication(format!(
         "{error}. If files are missing in {}, or come from different backups: remove that folder, \
          and this replica copies everything from the others",

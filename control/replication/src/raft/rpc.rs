@@ -129,6 +129,15 @@ pub(crate) fn parse_node_header(headers: &HeaderMap, name: &HeaderName) -> Optio
     headers.get(name)?.to_str().ok()?.parse().ok()
 }
 
+/// The response to an append message. openraft's own type has no JSON form.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum AppendResponse {
+    Success,
+    /// The follower lacks the entry before those of the message.
+    Conflict,
+    HigherVote(VoteOf<TypeConfig>),
+}
+
 /// `value` as JSON. Serialising messages cannot fail.
 pub(crate) fn encode_body(value: &impl Serialize) -> Bytes {
     serde_json::to_vec(value).expect("cannot fail: keys are strings or numbers").into()

@@ -6,7 +6,6 @@
 //!   rule that stored them, and a stale one could be served on errors.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 
 use http::StatusCode;
 use meridian_config::control::consistency::DataClass;
@@ -181,7 +180,7 @@ fn format_revision(
 ) -> Result<String, ApiError> {
     let Some(value) = value else { return Ok(String::new()) };
     let mut site = parse_site(context, name, &value).map_or(value, |site| without_defaults(&site));
-    let Ok(()) = replace_secrets::<Infallible>(&mut site, &mut |path, text| {
+    let Ok(()) = replace_secrets::<!>(&mut site, &mut |path, text| {
         let next = secrets.len() + 1;
         Ok(Some(format!("(secret {})", secrets.entry(format!("{path} {text}")).or_insert(next))))
     });

@@ -45,7 +45,7 @@ impl FenwickTree {
         let mut index = index + 1;
         while let Some(sum) = self.0.get_mut(index) {
             change(sum);
-            index += index & index.wrapping_neg();
+            index += index.isolate_lowest_one();
         }
     }
 

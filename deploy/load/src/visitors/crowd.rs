@@ -54,8 +54,6 @@ impl Crowd {
     /// Takes one of the run's requests; false if all have been sent.
     pub(super) fn take_request(&self) -> bool {
         let decrement = |left: u64| left.checked_sub(1);
-        self.remaining_requests
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement)
-            .is_ok()
+        self.remaining_requests.try_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok()
     }
 }

@@ -10,7 +10,6 @@
 //!   into a response.
 
 use std::cmp::Reverse;
-use std::convert::Infallible;
 use std::fmt;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 
@@ -47,8 +46,7 @@ pub fn compute_id(value: impl Hash) -> String {
 
 /// [`replace_secrets`] for a change that cannot fail.
 fn map_secrets(site: &mut Value, mut change: impl FnMut(&str, &str) -> Option<String>) {
-    let Ok(()) =
-        replace_secrets::<Infallible>(site, &mut |key_path, text| Ok(change(key_path, text)));
+    let Ok(()) = replace_secrets::<!>(site, &mut |key_path, text| Ok(change(key_path, text)));
 }
 
 /// Blanks all secrets so that sites can be compared: nodes show the same secret in different forms.

@@ -1,7 +1,6 @@
 //! Background work of an edge or front door created by `meridian join`: tracks the list of
 //! replicas and the removed nodes, and renews the node certificate. Replicas do all that themselves.
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
@@ -104,7 +103,7 @@ struct Follower {
 }
 
 impl Follower {
-    async fn run(mut self) -> Infallible {
+    async fn run(mut self) -> ! {
         let mut next_renewal = sys::now();
         loop {
             if let Err(error) = self.update_replicas().await {

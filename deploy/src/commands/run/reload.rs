@@ -1,7 +1,6 @@
 //! Reloads a node's configuration on SIGHUP and, with `watch = true`, when the file or an included
 //! file changes.
 
-use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,7 +43,7 @@ pub(super) async fn reload_loop<C: Role + Clone + Send + 'static>(
     initial: Option<Fingerprint>,
     sighup: Arc<Notify>,
     is_watched: fn(&C) -> bool,
-) -> Infallible {
+) -> ! {
     let mut debouncer = Debouncer::new(initial);
     loop {
         tokio::select! {

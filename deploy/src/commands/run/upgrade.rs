@@ -13,7 +13,6 @@
 //!   exits or times out.
 //! - A new process that has not been told to accept connections exits with the old one.
 
-use std::convert::Infallible;
 use std::env;
 use std::ffi::OsString;
 use std::future::pending;
@@ -153,7 +152,7 @@ impl Upgrader {
     }
 
     /// Takes over from the predecessor, if there is one, and then serves upgrade requests.
-    pub(super) async fn serve(mut self, stop: &CancellationToken) -> Infallible {
+    pub(super) async fn serve(mut self, stop: &CancellationToken) -> ! {
         if let Some(predecessor) = self.predecessor.take()
             && let Err(error) = predecessor.take_over().await
         {

@@ -49,7 +49,7 @@ impl FailedAttempts {
             Some(if is_full { base } else { base + 1 })
         };
         // Cannot fail: the closure always returns `Some`.
-        let _updated = slot.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
+        let _updated = slot.try_update(Ordering::Relaxed, Ordering::Relaxed, next);
     }
 
     fn slot(&self, client: IpAddr) -> Option<&AtomicU64> {

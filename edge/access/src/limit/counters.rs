@@ -119,7 +119,7 @@ impl Counters {
             return Some(existing);
         }
         let reserve = |used| (used < self.max).then_some(used + 1);
-        self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, reserve).ok()?;
+        self.used.try_update(Ordering::Relaxed, Ordering::Relaxed, reserve).ok()?;
         #[expect(clippy::unwrap_or_default, reason = "with that, two threads may each make one")]
         let entry = self.table.entry(key).or_insert_with(Arc::default);
         if !entry.is_fresh() {

@@ -204,7 +204,7 @@ pub(super) fn encode(variants: &[CacheObject], timestamp: &Timestamp) -> Option<
         return None;
     }
     let contents: Vec<_> = usages.iter().filter_map(|usage| usage.content).collect();
-    Some((postcard::to_allocvec(&(VERSION, url, usages, contents)).ok()?, bodies))
+    Some((postcard::to_vec(&(VERSION, url, usages, contents)).ok()?, bodies))
 }
 
 fn encode_variant(

@@ -128,8 +128,7 @@ impl TableFile {
 }
 
 fn encode_file(boot: [u8; 16], records: &[TombstoneRecord]) -> Vec<u8> {
-    let mut bytes =
-        postcard::to_allocvec(&(VERSION, boot, records)).expect("all lengths are known");
+    let mut bytes = postcard::to_vec(&(VERSION, boot, records)).expect("all lengths are known");
     let checksum = xxh3_64(&bytes);
     bytes.extend(checksum.to_le_bytes());
     bytes

@@ -50,7 +50,7 @@ pub(crate) enum Record {
 
 impl Record {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("cannot fail for plain data")
+        postcard::to_vec(self).expect("cannot fail for plain data")
     }
 }
 

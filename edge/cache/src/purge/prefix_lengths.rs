@@ -69,7 +69,7 @@ impl PrefixLengths {
             let mut remaining = one_site | all_sites;
             while remaining != 0 {
                 // Isolates the lowest set bit.
-                let bit = remaining & remaining.wrapping_neg();
+                let bit = remaining.isolate_lowest_one();
                 remaining &= !bit;
                 let length = index * BITS + bit.trailing_zeros() as usize;
                 if length > max {

@@ -203,7 +203,7 @@ impl SampledKeys {
         let mut index = position + 1;
         while let Some(sum) = self.sums.get_mut(index) {
             update(sum);
-            index += index & index.wrapping_neg();
+            index += index.isolate_lowest_one();
         }
     }
 

@@ -90,7 +90,7 @@ impl Forwarder {
             (X_FORWARDED_HOST, client.forwarded_host.as_ref()),
             (X_FORWARDED_PROTO, Some(&client.scheme)),
             (SECRET, secret),
-            (HTTPS_PORT, Some(&self.https_port).filter(|_| client.scheme == "http")),
+            (HTTPS_PORT, (client.scheme == "http").then_some(&self.https_port)),
         ];
         for (name, value) in forwarded {
             if let Some(value) = value {

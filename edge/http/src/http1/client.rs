@@ -584,12 +584,7 @@ mod tests {
     /// with the last interim status.
     async fn asks(
         parts: Vec<Vec<u8>>,
-    ) -> (
-        JoinSet<()>,
-        Box<ClientConnection<String>>,
-        Result<u16, ClientError<std::convert::Infallible>>,
-        u16,
-    ) {
+    ) -> (JoinSet<()>, Box<ClientConnection<String>>, Result<u16, ClientError<!>>, u16) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let mut wire = ClientConnection::new(Stream::Plain(stream), LIMITS, sys::now());

@@ -4,7 +4,6 @@
 //! - hyper, from the first other request until the connection is idle after a request without a body.
 //!   So most idle connections have none of hyper's buffers.
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
@@ -132,7 +131,7 @@ struct HyperService<H> {
 
 impl<H: Handler> Service<Request<Incoming>> for HyperService<H> {
     type Response = Response<PackedTrailersBody<H::Body>>;
-    type Error = Infallible;
+    type Error = !;
     type Future = HyperFuture<H>;
 
     fn call(&self, request: Request<Incoming>) -> HyperFuture<H> {
@@ -161,7 +160,7 @@ struct HyperFuture<H: Handler> {
 }
 
 impl<H: Handler> Future for HyperFuture<H> {
-    type Output = Result<Response<PackedTrailersBody<H::Body>>, Infallible>;
+    type Output = Result<Response<PackedTrailersBody<H::Body>>, !>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let mut response = ready!(Pin::new(&mut self.future).poll(context));

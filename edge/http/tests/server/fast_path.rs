@@ -2,7 +2,6 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic is a test's verdict")]
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -32,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 const DEADLINE: Duration = Duration::from_secs(120);
 const HOUR: Duration = Duration::from_secs(3_600);
 
-type Reply = Response<BoxBody<Bytes, Infallible>>;
+type Reply = Response<BoxBody<Bytes, !>>;
 /// A request, and the way to answer it.
 type Call = (Request<ClientBody>, oneshot::Sender<Reply>);
 
@@ -43,7 +42,7 @@ struct Service(mpsc::Sender<Call>);
 impl HttpService for Service {
     const IS_PUBLIC: bool = true;
 
-    type Body = BoxBody<Bytes, Infallible>;
+    type Body = BoxBody<Bytes, !>;
 
     async fn call(self, request: Request<ClientBody>, _connection: Arc<Connection>) -> Reply {
         let (sender, reply) = oneshot::channel();
@@ -173,12 +172,12 @@ struct FiveBytes(Full<Bytes>);
 
 impl Body for FiveBytes {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         Pin::new(&mut self.0).poll_frame(context)
     }
 

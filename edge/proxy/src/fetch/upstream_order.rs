@@ -23,7 +23,7 @@ use crate::state::owner::rank_shields;
 
 /// Upstreams in the order in which they are tried. Most sites have so few that this needs no
 /// allocation.
-pub(super) type UpstreamOrder<'a> = SmallVec<[&'a Arc<Upstream>; 2]>;
+pub(super) type UpstreamOrder<'a> = SmallVec<&'a Arc<Upstream>, 2>;
 
 /// The owner, shields and origins in the order of the attempts.
 pub(super) fn order_upstreams<'a>(
@@ -138,7 +138,7 @@ fn order_origins<'a>(
         && let Some(fallback) = site.find_fallback_origin(client.plan.rules())
         && !fallback.has_only_files()
     {
-        return UpstreamOrder::from_elem(fallback, 1);
+        return UpstreamOrder::from([fallback]);
     }
     if all.len() < 2 {
         return all.iter().collect();

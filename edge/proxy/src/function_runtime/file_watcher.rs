@@ -1,6 +1,5 @@
 //! Watches function files: a saved change takes effect as soon as it loads.
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub async fn watch_function_files(
     code_store: Arc<CodeStore>,
     runtime: Arc<dyn Runtime>,
-) -> Option<Infallible> {
+) -> Option<!> {
     loop {
         for watched in code_store.files() {
             reload_file(&watched, &*runtime).await;

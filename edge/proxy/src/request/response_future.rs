@@ -7,7 +7,6 @@ use http::Response;
 
 use crate::downstream::body::{Body, PendingResponse};
 
-#[expect(clippy::large_enum_variant, reason = "a box would cost each response an allocation")]
 pub enum ResponseFuture {
     Ready(Option<Response<Body>>),
     Pending(PendingResponse),

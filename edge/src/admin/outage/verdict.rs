@@ -106,7 +106,7 @@ pub(in crate::admin) fn judge_url(
     };
     let (mut own, mut page) = complete_verdict(edge, resolved, probe, own, stored);
     // As for a real request, the copy that anonymous clients get comes next.
-    let same_key = Some(resolved).filter(|_| probe.headers.contains_key(header::COOKIE));
+    let same_key = probe.headers.contains_key(header::COOKIE).then_some(resolved);
     for other in same_key.into_iter().chain(resolved.cookieless.as_deref()) {
         let (copy, stored) = judge_anonymous_copy(edge, other, probe, any_variant, now);
         let (copy, copied_page) = complete_verdict(edge, other, probe, copy, stored);

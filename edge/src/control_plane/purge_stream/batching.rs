@@ -9,7 +9,6 @@
 //! - The cursor does not move past a frame in a batch, so a dropped batch is sent again.
 //! - A batch has at most [`MAX_SIZE`] bytes plus one chunk of the stream.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -107,7 +106,7 @@ impl ChangeStream {
     }
 
     /// Loads large code, and then applies the sites that wait for it, between two batches. Cancel-safe.
-    pub(super) async fn load_queued_code(&self) -> Infallible {
+    pub(super) async fn load_queued_code(&self) -> ! {
         let functions = &self.edge.functions;
         loop {
             let (code, site) = functions.code_store.wait_for_queued().await;

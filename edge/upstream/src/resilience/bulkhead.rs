@@ -285,7 +285,7 @@ impl<'a> Waiter<'a> {
     /// Joins the queue, unless `max` requests already wait.
     fn join(bulkhead: &'a Bulkhead, max: u32) -> Option<Self> {
         let increment = |n: u32| (n < max).then_some(n + 1);
-        bulkhead.waiting.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).ok()?;
+        bulkhead.waiting.try_update(Ordering::Relaxed, Ordering::Relaxed, increment).ok()?;
         bulkhead.waiter_added.notify_one(); // wakes the task that waits in `wait_for_contention`
         Some(Self(&bulkhead.waiting))
     }

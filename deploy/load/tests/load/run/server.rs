@@ -3,7 +3,6 @@
 //! `/o/N` has `N + 1` bytes, unless the test sets a size for all objects.
 
 use std::collections::{BTreeMap, HashSet};
-use std::convert::Infallible;
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
@@ -182,10 +181,7 @@ async fn accept(listener: TcpListener, state: Arc<State>, stop: CancellationToke
     }
 }
 
-async fn answer(
-    state: Arc<State>,
-    request: Request<Incoming>,
-) -> Result<Response<AnyBody>, Infallible> {
+async fn answer(state: Arc<State>, request: Request<Incoming>) -> Result<Response<AnyBody>, !> {
     let path = request.uri().path_and_query().unwrap().as_str().to_owned();
     if !state.delay.is_zero() {
         tokio::time::timeout(state.delay, pending::<()>()).await.unwrap_err();

@@ -91,7 +91,7 @@ impl Attempts<'_> {
         let fallback =
             select_fallback_origin(self.site, self.client, self.purpose, upstream, status)?;
         self.candidates = &[];
-        self.order = UpstreamOrder::from_elem(fallback, 1);
+        self.order = UpstreamOrder::from([fallback]);
         Some(FALLBACK_RANK)
     }
 
