@@ -7,6 +7,7 @@ pub(crate) mod tokens;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use http::StatusCode;
 use meridian_config::control::Control;
 use meridian_config::load::load;
 use meridian_config::shared::Scope;
@@ -25,6 +26,7 @@ use crate::cli::target::{DEFAULT_DIR, TargetArgs};
 use crate::cluster::{Cluster, ClusterError};
 use crate::discovery::{self, Search};
 use crate::error::CommandError;
+use crate::output::print_notice;
 use crate::target::tokens::Tokens;
 
 /// Commands for the edges in `cluster.json` also work without a control plane, after this wait.
@@ -201,6 +203,21 @@ impl Target {
             admin: edge.admin.to_string(),
         });
         Ok(edges.collect())
+    }
+
+    /// The edges, or none if the token may not list them: a token that is limited to certain sites
+    /// can still write those.
+    pub(crate) async fn list_visible_edges(&self) -> Result<Vec<EdgeAddress>, CommandError> {
+        match self.edges().await {
+            Err(CommandError::Client(ClientError::Rejected {
+                status: StatusCode::FORBIDDEN,
+                ..
+            })) => {
+                print_notice("not checking the edges: this token cannot list them");
+                Ok(Vec::new())
+            }
+            edges => edges,
+        }
     }
 
     /// The edges of `region`, or all. If there is none, the error names the regions.

@@ -10,12 +10,11 @@
 mod settings;
 mod setup;
 
-use std::num::{NonZeroU16, NonZeroU32};
 use std::path::Path;
 use std::time::Duration;
 
 use meridian_config::units::Region;
-use meridian_control_wire::join::{InviteRequest, JoinRole};
+use meridian_control_wire::join::JoinRole;
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::sleep;
@@ -23,7 +22,7 @@ use tokio::time::sleep;
 use crate::cli::host::{HostArgs, HostCommand, HostInviteArgs};
 use crate::cli::join::NewNodeArgs;
 use crate::commands::host::settings::format_join;
-use crate::commands::invite::{count_valid_seconds, create_invitation};
+use crate::commands::invite::{build_request, count_valid_seconds, create_invitation};
 use crate::commands::join::new_node::NewNode;
 use crate::commands::run::{Signals, runtime};
 use crate::error::CommandError;
@@ -48,12 +47,6 @@ struct InvitedHost<'a> {
     region: &'a Region,
     join: String,
     expires: String,
-}
-
-/// An invitation for one node.
-fn build_request(role: JoinRole, region: &Region, valid_seconds: NonZeroU32) -> InviteRequest {
-    let region = region.clone();
-    InviteRequest { role, region, name: None, uses: NonZeroU16::MIN, valid_seconds, shield: false }
 }
 
 /// A host joins as a replica, which may then invite its own edge.

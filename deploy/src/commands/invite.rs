@@ -1,9 +1,9 @@
 //! `meridian invite`: creates the token with which a node joins the cluster.
 
-use std::num::NonZeroU32;
+use std::num::{NonZeroU16, NonZeroU32};
 
-use meridian_config::units::HumanDuration;
-use meridian_control_wire::join::{InviteRequest, InviteResponse};
+use meridian_config::units::{HumanDuration, Region};
+use meridian_control_wire::join::{InviteRequest, InviteResponse, JoinRole};
 use meridian_report::text::quote_word;
 
 use crate::cli::join::InviteArgs;
@@ -48,6 +48,16 @@ pub(crate) fn invite_node(args: &InviteArgs) -> Result<(), CommandError> {
 pub(crate) fn count_valid_seconds(expires: HumanDuration) -> Result<NonZeroU32, CommandError> {
     NonZeroU32::new(expires.get().as_secs().try_into().unwrap_or(u32::MAX))
         .ok_or_else(|| CommandError::Usage("--expires must be at least 1s".to_owned()))
+}
+
+/// An invitation for one node.
+pub(crate) fn build_request(
+    role: JoinRole,
+    region: &Region,
+    valid_seconds: NonZeroU32,
+) -> InviteRequest {
+    let region = region.clone();
+    InviteRequest { role, region, name: None, uses: NonZeroU16::MIN, valid_seconds, shield: false }
 }
 
 pub(crate) fn create_invitation(

@@ -37,7 +37,7 @@ use crate::cli::site::{
     SiteWriteArgs,
 };
 use crate::cli::target::TargetArgs;
-use crate::commands::config::site::{find_running_site, list_visible_edges};
+use crate::commands::config::site::find_running_site;
 use crate::commands::config::{fetch_ap_etag, fetch_value, write_register};
 use crate::commands::purge::{check_outcome, random_key, send_purge};
 use crate::commands::run::runtime;
@@ -424,7 +424,7 @@ impl ListedSite {
 
 async fn list_sites(args: &TargetArgs) -> Result<(), CommandError> {
     let target = Target::discover(args)?;
-    let edges = list_visible_edges(&target).await?;
+    let edges = target.list_visible_edges().await?;
     let readers = target.connect_edges(&edges, Scope::Read)?;
     let operators = target.connect_edges(&edges, Scope::Operate)?;
     let mut sites = Vec::new();

@@ -1,8 +1,6 @@
 //! What commands need from the edges for the registers that are sites.
 
-use http::StatusCode;
 use meridian_config::shared::Scope;
-use meridian_report::client::error::ClientError;
 use meridian_report::edges::Unreachable;
 use meridian_report::sites::check::CheckPurpose;
 use meridian_report::sites::{EdgeSite, SITE_PREFIX, fetch_edge_site};
@@ -12,7 +10,7 @@ use crate::commands::site::home::is_valid_site;
 use crate::commands::site::preview::check_site;
 use crate::error::CommandError;
 use crate::output::print_notice;
-use crate::target::{EdgeAddress, Target};
+use crate::target::Target;
 
 /// The name of an edge that runs the site `key`, and that site. `None` if no edge has it, or the key
 /// is not a site's.
@@ -28,20 +26,6 @@ pub(crate) async fn find_running_site(
         print_notice(&format!("{edge}: {error}"));
     }
     Ok(found)
-}
-
-/// The edges, or none if the token may not list them: a token that is limited to certain sites can
-/// still write those.
-pub(crate) async fn list_visible_edges(target: &Target) -> Result<Vec<EdgeAddress>, CommandError> {
-    match target.edges().await {
-        Err(CommandError::Client(ClientError::Rejected {
-            status: StatusCode::FORBIDDEN, ..
-        })) => {
-            print_notice("not checking the edges: this token cannot list them");
-            Ok(Vec::new())
-        }
-        edges => edges,
-    }
 }
 
 /// Refuses `value` for the register `key` if that is a site which an edge would reject.

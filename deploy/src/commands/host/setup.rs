@@ -15,10 +15,9 @@ use meridian_control_wire::join::JoinRole;
 
 use crate::cli::host::HostSetupArgs;
 use crate::cli::join::{InitArgs, JoinOptions, NewNodeArgs};
-use crate::commands::host::build_request;
 use crate::commands::host::settings::{Settings, check_address, parse_join, parse_networks};
 use crate::commands::init::init_cluster;
-use crate::commands::invite::{count_valid_seconds, create_invitation};
+use crate::commands::invite::{build_request, count_valid_seconds, create_invitation};
 use crate::commands::join::node_config::{split_address, to_failure};
 use crate::commands::join::{Token, join_with_token};
 use crate::error::CommandError;

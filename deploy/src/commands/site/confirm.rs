@@ -6,7 +6,6 @@ use meridian_config::units::SiteName;
 use meridian_report::client::error::ClientError;
 use meridian_report::sites::confirm::{Confirmation, Confirmed};
 
-use crate::commands::config::site::list_visible_edges;
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
 use crate::target::Target;
@@ -17,7 +16,7 @@ pub(super) async fn begin_confirmation(
     target: &Target,
     site: &SiteName,
 ) -> Result<Confirmation, CommandError> {
-    let edges = target.connect_edges(&list_visible_edges(target).await?, Scope::Operate)?;
+    let edges = target.connect_edges(&target.list_visible_edges().await?, Scope::Operate)?;
     Ok(Confirmation::begin(&edges, site.as_str()).await)
 }
 

@@ -9,7 +9,6 @@ use meridian_report::text::format_list;
 use serde_json::Value;
 
 use crate::cli::site::SitePutArgs;
-use crate::commands::config::site::list_visible_edges;
 use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_result};
 use crate::target::Target;
@@ -22,7 +21,7 @@ pub(crate) async fn check_site(
     value: &Value,
     purpose: CheckPurpose,
 ) -> Result<Preview, CommandError> {
-    let edges = list_visible_edges(target).await?;
+    let edges = target.list_visible_edges().await?;
     let readers = target.connect_edges(&edges, Scope::Read)?;
     let operators = target.connect_edges(&edges, Scope::Operate)?;
     check::check_site(&readers, &operators, name, value, purpose).await.map_err(|refusal| {
