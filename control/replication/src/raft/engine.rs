@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::quorum_status::{PeerView, ReplicationView};
+use crate::raft::leadership::RoleWatch;
 use crate::raft::listener::RaftListener;
 use crate::raft::log::{EntryReader, RaftLog};
 use crate::raft::members::{self, MembershipError};
@@ -137,12 +138,12 @@ impl Replication {
 
     /// Logs every change of the leader, and keeps the names of the members current for the log.
     async fn log_leader_changes(&self) {
-        let mut changes = self.raft.server_metrics();
+        let mut changes = RoleWatch::new(&self.raft);
         let mut term = 0;
         let mut leader = None;
         let mut was_leaderless = false;
         loop {
-            let membership = changes.borrow_watched().membership_config.clone();
+            let membership = self.raft.server_metrics().borrow_watched().membership_config.clone();
             membership.nodes().for_each(|(node, replica)| record_name(*node, &replica.name));
             let view = self.view();
             if view.term > term {
@@ -202,7 +203,7 @@ impl Replication {
         }
         let timeout = self.client.limits.election_min.get();
         let transferred = async {
-            let mut changes = self.raft.server_metrics();
+            let mut changes = RoleWatch::new(&self.raft);
             while self.store.is_leader() && changes.changed().await.is_ok() {}
         };
         drop(tokio::time::timeout(timeout, transferred).await);

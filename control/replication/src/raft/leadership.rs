@@ -1,5 +1,8 @@
-//! Whether this replica leads.
+//! Whether this replica leads, and when that changes.
 
+use openraft::alias::WatchReceiverOf;
+use openraft::async_runtime::watch::{RecvError, WatchReceiver};
+use openraft::metrics::RaftServerMetrics;
 use openraft::raft::Leader;
 
 use crate::raft::state::{Raft, StateMachine};
@@ -11,6 +14,36 @@ use crate::raft::types::TypeConfig;
 /// leader until the next election.
 pub(super) fn leadership(raft: &Raft) -> Option<Leader<TypeConfig, StateMachine>> {
     if raft.is_leader() { raft.as_leader().ok() } else { None }
+}
+
+type Roles = RaftServerMetrics<TypeConfig>;
+
+/// Watches the vote, the leader and the members. openraft's own watch also fires for each heartbeat.
+pub(super) struct RoleWatch {
+    receiver: WatchReceiverOf<TypeConfig, Roles>,
+    seen: Option<Roles>,
+}
+
+impl RoleWatch {
+    /// The current roles count as a change until they are marked as seen.
+    pub(super) fn new(raft: &Raft) -> Self {
+        Self { receiver: raft.server_metrics(), seen: None }
+    }
+
+    /// Returns whether the roles have changed since they were last seen.
+    pub(super) fn mark_seen(&mut self) -> bool {
+        let mut roles = self.receiver.borrow_watched().clone();
+        roles.last_leader_contact = None;
+        self.seen.replace(roles) != self.seen
+    }
+
+    /// Cancel safe. Fails once Raft has stopped.
+    pub(super) async fn changed(&mut self) -> Result<(), RecvError> {
+        while !self.mark_seen() {
+            self.receiver.changed().await?;
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]

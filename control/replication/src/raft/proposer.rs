@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::command::{Batch, Command, Outcome, StateLimits};
 use crate::disk::space::DiskSpace;
-use crate::raft::leadership::leadership;
+use crate::raft::leadership::{RoleWatch, leadership};
 use crate::raft::network::PeerClient;
 use crate::raft::state::Raft;
 use crate::raft::types::TypeConfig;
@@ -130,7 +130,7 @@ fn encoded_size(command: &Command) -> usize {
 impl Proposer {
     /// Proposes until `stop`, or until all senders are gone; then rejects the queued commands.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
-        let mut changes = self.raft.server_metrics();
+        let mut changes = RoleWatch::new(&self.raft);
         let mut batch = Vec::new();
         loop {
             // Cancel safe: commands stay in the queue until they are taken.

@@ -29,7 +29,7 @@ use crate::command::{
 };
 use crate::disk::space::DiskSpace;
 use crate::machine::Machine;
-use crate::raft::leadership::leadership;
+use crate::raft::leadership::{RoleWatch, leadership};
 use crate::raft::listener::{RaftListener, linearizer_option};
 use crate::raft::network::PeerClient;
 use crate::raft::proposer::CommandQueue;
@@ -100,12 +100,8 @@ impl RaftStore {
             if timeout.is_zero() {
                 return Err(OperationError::NoQuorum);
             }
-            let mut leadership = self.raft.server_metrics();
-            tokio::select! { // ignore the current value
-                biased;
-                _changed = leadership.changed() => {}
-                () = std::future::ready(()) => {}
-            }
+            let mut leadership = RoleWatch::new(&self.raft);
+            leadership.mark_seen();
             let request = self.query_leader(freshness, timeout);
             // Abandons the query when the leader changes, or when openraft waits for the disk.
             let response = tokio::select! {
@@ -257,8 +253,8 @@ impl RaftStore {
     /// The leader, after it confirmed that it reaches this replica and a majority.
     async fn find_leader(&self) -> Result<LeaderLocation, OperationError> {
         let deadline = self.deadline();
-        // One receiver for the whole wait: a new one would report the old value as a change.
-        let mut leadership = self.raft.server_metrics();
+        // One watch for the whole wait: a new one would report the old value as a change.
+        let mut leadership = RoleWatch::new(&self.raft);
         loop {
             let max_age = self.limits.heartbeat.get() / 4;
             match self.leader() {
