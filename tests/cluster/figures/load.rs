@@ -130,6 +130,7 @@ async fn visitors_go_where_the_front_door_sends_them() {
     cluster.run_ok(&["region", "fra", "drain"]).await;
     wait_for_drain(&cluster, "fra", |edge| edge == "fra-1").await;
     let file = cluster.dir().join("cluster.json");
+    let original = fs::read(&file).unwrap();
 
     for mode in ["proxy", "redirect"] {
         let report = parse_report(&cluster.run(&visit).await);
@@ -137,12 +138,13 @@ async fn visitors_go_where_the_front_door_sends_them() {
         assert_eq!((served, report.total.origin_requests), ([0, 6], Some(6)), "{mode}: {report:?}");
         assert_eq!(report.visitors.unwrap().moved_requests, 6, "{mode}");
         // Without `site`, as under Compose, only the listener that redirects is known.
-        let mut description: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+        let mut description: Value = serde_json::from_slice(&original).unwrap();
         description["site"].take();
         fs::write(&file, description.to_string()).unwrap();
     }
     assert_eq!((origin.count("/"), origin.count("/a?b")), (4, 4), "the URLs are unchanged");
 
+    fs::write(&file, original).unwrap();
     cluster.run_ok(&["region", "iad", "drain"]).await;
     wait_for_drain(&cluster, "fra", |_| true).await;
     let total = parse_report(&cluster.run(&visit).await).total;

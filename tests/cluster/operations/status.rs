@@ -161,7 +161,7 @@ async fn a_static_description_finds_added_edges_and_stopped_front_doors() {
     fs::write(home.path().join("cluster.json"), listed.to_string()).unwrap();
     let dir = home.path().to_str().unwrap();
 
-    assert_eq!(check(&["--dir", dir]).await, ["front-1 node_down"]);
+    wait_for_exactly(&["--dir", dir], &["front-1 node_down"]).await;
     let text = Process::run(&["status", "--dir", dir]).await.stdout;
     assert!(text.starts_with("Front door front-1 is down. "), "{text}");
     assert!(!text.contains("meridian logs"), "{text}");
