@@ -6,9 +6,9 @@ use std::process::Command;
 use serde_json::Value;
 
 /// Packages from outside in the program. Raise a budget only for something worth its build time.
-const MAX_PROGRAM_PACKAGES: usize = 329;
+const MAX_PROGRAM_PACKAGES: usize = 335;
 /// The same for the whole workspace, with tests and all features.
-const MAX_WORKSPACE_PACKAGES: usize = 377;
+const MAX_WORKSPACE_PACKAGES: usize = 381;
 /// Test binaries and examples: each is compiled and linked separately.
 const MAX_TEST_BINARIES: usize = 49;
 

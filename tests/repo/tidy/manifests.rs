@@ -206,6 +206,7 @@ pub(crate) fn knowledge(restraints: &[Restraint], lock: &Table) -> Vec<Breach> {
         let list = list.filter_map(Value::as_str).filter_map(|need| need.split(' ').next());
         needs.entry(name).or_default().extend(list); // merges all versions of a package
     }
+    needs.remove("js-sys"); // only builds for WebAssembly have it
     let mut found = Vec::new();
     for (package, forbidden, law) in restraints {
         if !needs.contains_key(package) {

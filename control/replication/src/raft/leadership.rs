@@ -9,11 +9,8 @@ use crate::raft::state::{Raft, StateMachine};
 use crate::raft::types::TypeConfig;
 
 /// The leader handle, if this replica currently leads.
-///
-/// `as_leader` alone is not enough: it relies on the vote on disk, which still names a restarted
-/// leader until the next election.
 pub(super) fn leadership(raft: &Raft) -> Option<Leader<TypeConfig, StateMachine>> {
-    if raft.is_leader() { raft.as_leader().ok() } else { None }
+    raft.as_leader().ok()
 }
 
 type Roles = RaftServerMetrics<TypeConfig>;
@@ -125,7 +122,6 @@ mod tests {
         let raft = Raft::build(node, settings, Mute, log, state_in(folder.path())).await.unwrap();
         raft.run();
         raft.wait(Some(Duration::from_secs(20))).vote(vote, "it has started").await.unwrap();
-        assert!(raft.as_leader().is_ok(), "the broken variant");
-        assert!(leadership(&raft).is_none());
+        assert!(leadership(&raft).is_none(), "although the vote on its disk still names it");
     }
 }

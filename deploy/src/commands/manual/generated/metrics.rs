@@ -243,7 +243,8 @@ impl Drop for Cluster {
 
 /// The program that was built next to this test, isolated from the user's files and variables.
 fn prepare_program(home: &Path) -> Command {
-    let program = env::current_exe().unwrap().ancestors().nth(2).unwrap().join("meridian");
+    // The test is target/PROFILE/build/PACKAGE/HASH/out/TEST.
+    let program = env::current_exe().unwrap().ancestors().nth(5).unwrap().join("meridian");
     assert!(program.is_file(), "{} is missing: run `cargo build` first", program.display());
     let mut command = Command::new(program);
     command.current_dir(home).env_clear().env("HOME", home).env("MERIDIAN_DIR", ".meridian");
