@@ -83,6 +83,7 @@ async fn seeds_and_outage_checks_mean_the_page_that_a_visitor_of_their_url_gets(
     }
     assert!(Client::get(&format!("{site}/q")).await.is_hit());
     assert!(is_served(&format!("{site}/p")).await);
+    assert!(is_served("http://127.0.0.1/p").await, "as `meridian traffic` names it");
     for other in [&url, "http://localhost:1/p", &format!("https://{}/p", address(&site))] {
         assert!(!is_served(other).await, "{other}");
     }

@@ -8,7 +8,9 @@ use http::{HeaderMap, HeaderValue, Uri, header};
 use meridian_config::loopback::is_address;
 use meridian_config::network_set::NetworkSet;
 use meridian_config::tls::ClearText;
-use meridian_edge_base::message::host::{self, normalize_authority, normalize_https_authority};
+use meridian_edge_base::message::host::{
+    self, normalize_authority, normalize_https_authority, without_port,
+};
 use meridian_edge_site::origin_links::is_origin_host;
 
 use crate::site::Site;
@@ -68,6 +70,8 @@ impl Edge {
         let named = host::authority(target, headers);
         let written_scheme = target.scheme_str().unwrap_or(scheme);
         let visited = named.filter(|authority| !is_origin_address(site, authority));
+        let with_port = visited.and_then(|host| self.add_site_port(site, written_scheme, host));
+        let visited = with_port.as_deref().or(visited);
         let authority = visited.or_else(|| self.find_usual_host(site)).or(named);
         let resolved =
             authority.map(|authority| self.resolve_host(site, written_scheme, authority));
@@ -83,6 +87,14 @@ impl Edge {
             *target = resolved;
         }
         scheme
+    }
+
+    /// Traffic reports omit ports, and a local CDN has no visitors at port 80 of an address.
+    fn add_site_port(&self, site: &Site, scheme: &str, host: &str) -> Option<String> {
+        let own = self.site_host.as_deref().filter(|own| site.config.default && is_address(own))?;
+        let port = own.strip_prefix(without_port(own)?)?;
+        let lacks_port = scheme == "http" && is_address(host) && without_port(host) == Some(host);
+        lacks_port.then(|| format!("{host}{port}"))
     }
 
     /// The host that most visitors use, if the site's responses depend on it.
