@@ -16,7 +16,9 @@ Each host runs a control replica and an edge. The top of deploy/host.yaml lists 
 `setup` reads.
 
 Examples:
-  meridian host invite fra nrt")]
+  meridian host invite fra nrt
+  meridian host setup --control-dir /data --edge-dir /edge --site a.toml --default-site b.toml
+  meridian host run edge /data")]
 pub(crate) struct HostArgs {
     #[command(subcommand)]
     pub(crate) command: HostCommand,
