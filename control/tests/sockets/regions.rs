@@ -120,7 +120,7 @@ async fn reports_the_status_of_the_replica() {
             "sound": true, "incarnation": status["journal"]["incarnation"],
             "last": "00000000000000000000", "low_water": "00000000000000000000",
         },
-        "store": { "sound": true, "position": 2 },
+        "store": { "sound": true, "position": 2 }, "front_doors": [],
         "problems": [
             { "code": "no_edge", "subject": "", "message": "every region is drained", "more": 0 },
         ],

@@ -91,6 +91,7 @@ impl HttpService for Replica {
                 let edges: Vec<Value> = (0..EDGES).map(|n| self.edge(n, asked)).collect();
                 json(StatusCode::OK, &json!({ "edges": edges }))
             }
+            "/v1/regions" => json(StatusCode::OK, &json!({ "regions": [] })),
             _ => json(StatusCode::NOT_FOUND, &Value::Null),
         })
     }
@@ -164,6 +165,7 @@ async fn follow(console: SocketAddr) -> usize {
         if let Some(bytes) = of_a_second(&read) {
             return bytes;
         }
+        assert!(read.matches("event: second\n").count() < 120, "the edges never appear");
     }
 }
 

@@ -127,7 +127,7 @@ async fn forms_have_the_clients_host_and_stored_pages_the_default_one() {
 }
 
 #[tokio::test]
-async fn explain_without_a_name_finds_what_is_stored_for_the_default_host() {
+async fn explain_of_a_path_finds_what_is_stored_for_the_default_host() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a").header("cache-control", "max-age=60"));
     let edge = EdgeProcess::start(&origin, |edge| {
@@ -136,7 +136,8 @@ async fn explain_without_a_name_finds_what_is_stored_for_the_default_host() {
     })
     .await;
     Client::get_with(&format!("{}/a", edge.url()), &[("host", "www.example:8080")]).await;
-    for (url, stored) in [("/a", 1), ("http://127.0.0.1:1/a", 1), ("http://b.example/a", 0)] {
+    // A visitor of another host has other responses, also if that is an IP address.
+    for (url, stored) in [("/a", 1), ("http://127.0.0.1:1/a", 0), ("http://b.example/a", 0)] {
         let explained = Client::get(&format!("{}/v1/explain?url={url}", edge.admin())).await.json();
         assert_eq!(explained["stored"].as_array().unwrap().len(), stored, "{url}: {explained:#}");
     }

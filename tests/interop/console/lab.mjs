@@ -170,7 +170,7 @@ async function orders (place) {
   const { claim, cluster, read } = place
   const count = async () => (await json(`${cluster.origins[0].url}/v1/orders`)).count
   const screen = await enter(place, 'lab/orders')
-  await screen.press('Start')
+  await next(screen) // it ends an experiment that is still running
   claim('the book is open', await said(screen, 'the order book is open', STARTS), await screen.text())
   const before = await count()
   await screen.press('with an idempotency key')
