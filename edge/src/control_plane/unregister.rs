@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //! - A silent replica delays the others only by [`ATTEMPT_DELAY`].
-//! - Only a replica that responds is tried again, so an edge without a control plane stops quickly.
+//! - Only a replica that responds is tried again, and only while enough are left to elect a leader.
+//!   So an edge without a control plane stops quickly, and its successor can start.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +13,7 @@ use http::StatusCode;
 use meridian_control_wire::{DiskHistory, LeaveRequest};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use crate::control_plane::replica_connection::{
@@ -37,17 +39,29 @@ pub(super) async fn unregister_edge(
     let request = disk.map(|disk| LeaveRequest { disk: Some(disk) });
     let body = request.and_then(|request| serde_json::to_vec(&request).ok());
     let body = Bytes::from(body.unwrap_or_default());
+    let no_majority = CancellationToken::new();
     let mut attempts = JoinSet::new();
     for (replica, position) in replicas.iter().zip(0_u32..) {
         let delay = ATTEMPT_DELAY * position;
-        attempts.spawn(unregister_at(replica.clone(), Arc::clone(identity), body.clone(), delay));
+        let identity = Arc::clone(identity);
+        attempts.spawn(unregister_at(
+            replica.clone(),
+            identity,
+            body.clone(),
+            delay,
+            no_majority.clone(),
+        ));
     }
     let first_success = async {
         while let Some(attempt) = attempts.join_next().await {
             if let Ok(Some(replica)) = attempt {
                 return info!(replica, "unregistered from the control plane");
             }
+            if attempts.len() <= replicas.len() / 2 {
+                no_majority.cancel();
+            }
         }
+        info!("stopping without unregistering: no majority of the replicas responds");
     };
     drop(timeout(unused_drain.clamp(MIN_TIMEOUT, MAX_TIMEOUT), first_success).await);
 }
@@ -58,6 +72,7 @@ async fn unregister_at(
     identity: Arc<EdgeCredentials>,
     body: Bytes,
     delay: Duration,
+    no_majority: CancellationToken,
 ) -> Option<String> {
     sleep(delay).await;
     loop {
@@ -68,7 +83,8 @@ async fn unregister_at(
         if !matches!(error, ReplicaError::Rejected { status, .. } if status.is_server_error()) {
             return None;
         }
-        sleep(ATTEMPT_DELAY).await; // the replicas may be electing a leader
+        // The replicas may be electing a leader.
+        no_majority.run_until_cancelled(sleep(ATTEMPT_DELAY)).await?;
     }
 }
 

@@ -2,6 +2,7 @@
 
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::ScriptedOrigin;
+use meridian_tests::process::Signal;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 use tempfile::TempDir;
@@ -160,4 +161,17 @@ async fn registers_again_only_if_heartbeats_are_rejected() {
         .await;
     first.refuse("/ping", None);
     first.pinged().await;
+}
+
+#[tokio::test]
+async fn a_stopping_edge_waits_for_no_election_without_a_majority() {
+    let Rotating { replicas, mut edge, _origin, _home } = rotating(3).await;
+    replicas[0].refuse("/v1/edges/fra-1", Some((503, "no_quorum")));
+    replicas[1].down(true);
+    replicas[2].down(true);
+
+    edge.process().signal(Signal::TERM);
+
+    let ended = edge.process().wait().await;
+    assert!(ended.stderr.contains("no majority of the replicas responds"), "{ended:?}");
 }
