@@ -69,12 +69,14 @@ def follow_guide(hosts: list[Host], heading: str) -> Counter[Host]:
     return counts
 
 
+def list_states(host: Host) -> list[str]:
+    listed = host.attempt("docker compose exec console /meridian node list --json").stdout
+    return sorted(node["state"] for node in json.loads(listed or '{"nodes": []}')["nodes"])
+
+
 def wait_for_cluster(host: Host) -> None:
-    def is_complete() -> bool:
-        listed = host.attempt("docker compose exec console /meridian node list --json").stdout
-        states = sorted(node["state"] for node in json.loads(listed or '{"nodes": []}')["nodes"])
-        return states == ["follower"] * 2 + ["healthy"] * 3 + ["leader"]
-    wait_until("three replicas and three edges", is_complete)
+    complete = ["follower"] * 2 + ["healthy"] * 3 + ["leader"]
+    wait_until("three replicas and three edges", lambda: list_states(host) == complete)
     check = "docker compose exec console /meridian status --check"
     wait_until("no problems", lambda: host.attempt(check).returncode == 0)
 
@@ -101,6 +103,9 @@ def check_upgrades(hosts: list[Host], visitors: Visitors, remark: str = "") -> N
         host.build_release()
         with visitors.measure(f"upgrade {host}{remark}", may_fail=host):
             host.upgrade(*SERVICES)
+        # Until an edge has the purges that it has missed, it asks the application.
+        wait_until("the edge to catch up",
+                   lambda host=host: "purges and sites are up to date" in host.run("docker compose logs edge"))
         assert "; hit" in visitors.fetch(host, "/").cache, "only the disk has this page"
 
 
@@ -119,14 +124,15 @@ def check_damaged_replica(hosts: list[Host], visitors: Visitors) -> None:
         wait_for_cluster(first)
 
 
-def deploy_application(operator: Host, visitors: Visitors) -> None:
+def deploy_application(operator: Host, visitors: Visitors, edges: str) -> None:
+    """`edges` are those that must apply the purge."""
     application = visitors.application
     cached = visitors.fetch(operator, "/page/0").body
     application.deploy()
     # A purge fails while the replicas elect a leader.
     wait_until("a leader", lambda: operator.attempt("docker compose exec console /meridian site list").returncode == 0)
     assert visitors.fetch(operator, "/page/0").body == cached, "only the purge replaces it"
-    operator.run_meridian("purge --all --wait effective --timeout 60s")
+    operator.run_meridian(f"purge --all --wait {edges} --timeout 60s")
     application.min_version = application.version
 
 
@@ -135,7 +141,7 @@ def check_lost_hosts(hosts: list[Host], visitors: Visitors) -> None:
     for host, operator in zip(hosts, hosts[1:] + hosts[:1], strict=True):
         with visitors.measure(f"kill {host}, deploy, purge, boot it", may_fail=host):
             host.kill()
-            deploy_application(operator, visitors)
+            deploy_application(operator, visitors, "quorum")
             host.boot()
         wait_for_cluster(host)
 
@@ -152,7 +158,7 @@ def main() -> None:
         check_upgrades(hosts, visitors)
         check_damaged_replica(hosts, visitors)
         with visitors.measure("deploy and purge"):
-            deploy_application(hosts[2], visitors)
+            deploy_application(hosts[2], visitors, "effective")
         check_lost_hosts(hosts, visitors)
     except Exception:
         for host in hosts:
