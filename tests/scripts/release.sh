@@ -171,7 +171,7 @@ run_release_part() { # PART
             step 'Kubernetes' tests/packaging/kubernetes/run --install install sites image image-without-dns-cache \
                 origin-down empty-region lost-replica replica-down backup slow-downloads deployment
             ;;
-        kubernetes-options) step 'Kubernetes options' tests/packaging/kubernetes/run --install volumes options ;;
+        kubernetes-options) step 'Kubernetes options' tests/packaging/kubernetes/run --install volumes options replicas-stopped join ;;
         seed-*)
             require_tests
             step "seed ${1#seed-}" test_seed "${1#seed-}"
