@@ -10,7 +10,7 @@ export default {
       if (plan.api === "delete") return Response.json(await cache.delete(key));
       const cached = await cache.match(key);
       if (cached) return cached;
-      const source = await fetch(url);
+      const source = plan.noFetch ? new Response("own") : await fetch(url);
       const headers = { "cache-control": "max-age=600", "cache-tag": "own", ...plan.headers };
       const response = new Response(`${await source.text()} ${crypto.randomUUID()}`, { headers });
       await cache.put(key, response.clone());

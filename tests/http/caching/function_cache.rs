@@ -134,6 +134,21 @@ async fn every_kind_of_purge_applies() {
 }
 
 #[tokio::test]
+async fn a_purge_of_the_clients_url_applies_to_an_entry_with_another_url() {
+    let setup = Setup::start().await;
+    let plan = json!({"api": "use", "key": "/.framework/cache?key=a", "noFetch": true});
+    for (order, applies) in [
+        (json!({"url": "/b"}), false),
+        (json!({"url": "/a?v=1"}), true),
+        (json!({"prefix": "/a"}), true),
+    ] {
+        let before = setup.read("/a?v=1", &plan).await;
+        setup.purge(&order).await;
+        assert_eq!(setup.read("/a?v=1", &plan).await != before, applies, "{order}");
+    }
+}
+
+#[tokio::test]
 async fn a_purge_during_the_request_applies_to_its_put() {
     let setup = Setup::start().await;
     for (tag, applies) in [("own", true), ("source", true), ("another", false)] {

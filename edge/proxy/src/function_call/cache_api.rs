@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //! - A key has the site, and a part that no request has: entries and ordinary responses never replace each other.
-//! - Purges see an entry at the path and query of its URL.
+//! - Purges see an entry at the path and query of its URL, and at those of the request that has put
+//!   it: frameworks such as Hono make up the URLs of their entries.
 //! - Clients share an entry only if they have the same identity, have passed the same access rules for the same
 //!   URL, and the site's rules give them the same cache key for its URL.
 //! - An entry keeps clients apart like all that the function has read ([`CacheSources`]).
@@ -74,9 +75,9 @@ pub(super) struct CacheClient<'a> {
 }
 
 impl CacheSlot<'_> {
-    /// The key for `client`, and the rules that match.
-    fn build_key(&self, client: &CacheClient<'_>) -> (CacheKey, RuleSet) {
-        let Self { site, url, .. } = *self;
+    /// The key of `url` for `client`, and the rules that match.
+    fn build_key(&self, url: &Uri, client: &CacheClient<'_>) -> (CacheKey, RuleSet) {
+        let site = self.site;
         let destination = Destination::resolve(url);
         let scheme = url.scheme_str().unwrap_or("http");
         let mut plan = client.plan.clone();
@@ -133,7 +134,7 @@ impl CacheSlot<'_> {
     /// `cache.match()`. An entry cannot be revalidated, so only a fresh one is used.
     pub(super) fn find(&self, request: HeaderMap) -> Option<Response<Body>> {
         let Self { core, site, .. } = *self;
-        let (key, matched) = self.build_key(&self.client);
+        let (key, matched) = self.build_key(self.url, &self.client);
         let now = core.now();
         let may_miss_purges = site
             .control_loss(matched, now.mono)
@@ -187,7 +188,7 @@ impl CacheSlot<'_> {
         let edge = &core.edge;
         let now = core.now();
         let request = remove_encodings(request);
-        let (key, matched) = self.build_key(&self.client);
+        let (key, matched) = self.build_key(self.url, &self.client);
         if core.is_rehearsal() {
             return Err("the request is an outage rehearsal");
         }
@@ -217,10 +218,14 @@ impl CacheSlot<'_> {
         }
         let surrogate = prepare_head(site, head.edit(), &times);
         let own_tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head);
+        let requested =
+            self.client.target.parse().map_err(|_why| "the client's URL is malformed")?;
+        let (requested, _) = self.build_key(&requested, &self.client);
         let mark = self.sources.build_mark(
             &edge.epochs,
             &edge.store,
             &key,
+            &requested,
             &own_tags,
             self.client.headers,
         )?;
@@ -248,7 +253,9 @@ impl CacheSlot<'_> {
             plan: Plan::EMPTY,
         });
         let mut existed = false;
-        for (key, _) in public.iter().chain([&self.client]).map(|client| self.build_key(client)) {
+        for (key, _) in
+            public.iter().chain([&self.client]).map(|client| self.build_key(self.url, client))
+        {
             let key = key.as_str();
             existed |= store
                 .variants(key)

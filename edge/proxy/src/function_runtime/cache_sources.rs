@@ -112,8 +112,8 @@ impl CacheSources {
         self.state.lock().rejection = Some(reason);
     }
 
-    /// Builds the `PurgeMark` of a new entry from `own_tags` and those of its sources. `client`:
-    /// the headers of the client's request.
+    /// Builds the `PurgeMark` of a new entry from `own_tags` and those of its sources. `requested`
+    /// and `client` are a key for the URL of the client's request, and its headers.
     ///
     /// # Errors
     /// Why the entry must not be cached.
@@ -122,12 +122,21 @@ impl CacheSources {
         epochs: &Epochs,
         store: &Store,
         key: &CacheKey,
+        requested: &CacheKey,
         own_tags: &Tags,
         client: &HeaderMap,
     ) -> Result<PurgeMark, &'static str> {
         let State { keys, mut tags, rejection, .. } = self.state.lock().clone();
         rejection.map_or(Ok(()), Err)?;
         let mut labels: BTreeSet<u64> = own_tags.hashes().iter().copied().collect();
+        let hash_targets = |other: &str| {
+            let targets =
+                resource(other).split_targets().filter(|target| *target != key.resource());
+            Vec::from_iter(
+                targets.flat_map(|target| epochs.hash_selectors(&target)).take(2 * MAX_LABELS),
+            )
+        };
+        labels.extend(hash_targets(requested.as_str()));
         for source in &keys {
             if labels.len() > MAX_LABELS {
                 break;
@@ -140,11 +149,7 @@ impl CacheSources {
                 }
                 tags.push((resource(source).site.to_owned(), stored.mark().tags().clone()));
             }
-            let targets =
-                resource(source).split_targets().filter(|target| *target != key.resource());
-            labels.extend(
-                targets.flat_map(|target| epochs.hash_selectors(&target)).take(2 * MAX_LABELS),
-            );
+            labels.extend(hash_targets(source));
         }
         for (site, tags) in &tags {
             labels.extend(tags.hashes());

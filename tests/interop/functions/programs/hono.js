@@ -8,7 +8,7 @@ const app = new Hono()
 app.get('/login', async c => c.text(await sign({ sub: 'anna' }, 'a-secret')))
 app.get('/me', jwt({ secret: 'a-secret', alg: 'HS256' }), c => c.text(c.get('jwtPayload').sub))
 app.get('/compressed', compress(), c => c.text('text '.repeat(2000)))
-const cached = cache({ cacheName: 'app', cacheControl: 'max-age=3600', wait: true })
+const cached = cache({ cacheName: 'app', cacheControl: 'max-age=3600', vary: 'accept-encoding', wait: true })
 app.get('/cached', cached, c => c.text(crypto.randomUUID()))
 app.get('/both', cached, compress(), c => c.text(crypto.randomUUID().repeat(100)))
 app.get('/events', c => streamSSE(c, async stream => {
