@@ -24,7 +24,6 @@
 //! - Uses neither the real clock nor the system's random numbers.
 //! - A failing run prints its seed.
 
-#![expect(clippy::indexing_slicing, reason = "a panic fails the run")]
 #![expect(clippy::disallowed_methods, reason = "a sleep passes simulated time only")]
 
 mod client;
