@@ -228,7 +228,7 @@ fn format_headline(status: &Status) -> String {
         return text;
     };
     let Some(down) = status.check.problems.iter().find(|it| it.problem.code == "node_down") else {
-        return format!("{summary}\nFor what to do: meridian help problems");
+        return format!("{summary}\nFor what to do: meridian help troubleshooting#problem-codes");
     };
     let name = &down.node;
     let log = if status.has_logs { &format!(": meridian logs {name}") } else { "." };

@@ -1,7 +1,8 @@
 //! The current problems of this edge, for `GET /v1/status` and for heartbeats.
 //!
 //! Nearly every problem is derived from the current state, so it clears with its cause. To add one,
-//! call `problems.add` from [`list`], and document its code in the manual (`reference/problem-codes.md`).
+//! call `problems.add` from [`list`], and document its code in the manual
+//! (`operate/troubleshooting.md`).
 
 use std::fmt;
 use std::sync::atomic::Ordering;
