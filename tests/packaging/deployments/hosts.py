@@ -14,7 +14,7 @@ from machines import FOLDER, OUTSIDE, Host, create_network, install_image
 from support import wait_until
 from visitors import DOMAIN, Application, Visitors
 
-MANUAL = "".join(Path("deploy/manual", page).read_text() for page in ["start/multi-region.md", "operate/containers.md"])
+MANUAL = Path("deploy/manual/start/multi-region.md").read_text()
 DEFAULT_SITE = Path("deploy/app/config/site.toml").read_text()
 REGIONS = ["iad", "fra", "nrt"]
 SERVICES = ["edge", "control", "setup", "console"]

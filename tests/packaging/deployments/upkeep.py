@@ -11,7 +11,8 @@ from containers import IMAGE, build_image, describe_echo, fetch, open_project
 from support import free_port, wait_until
 
 PORTS = {f"{name}_PORT": str(free_port()) for name in ["HTTP", "HTTPS", "CONSOLE"]}
-ADDED_EDGE = re.search(r"(?s)```yaml\n(.*?)```", Path("deploy/manual/operate/containers.md").read_text())[1]
+GUIDE = Path("deploy/manual/start/multi-region.md").read_text()
+ADDED_EDGE = re.search(r"(?s)### Add an edge\n.*?```yaml\n(.*?)```", GUIDE)[1]
 
 
 def visit(host, path):
