@@ -4,6 +4,10 @@
 //! Any number of front doors get them from it. While one of them restarts, new connections wait in
 //! the backlog of the shared socket.
 //!
+//! `SO_REUSEPORT` would not do: a closing listener loses its queue without
+//! `net.ipv4.tcp_migrate_req`, a hung process keeps its share of the connections, and all
+//! listeners fail when the container of their network namespace restarts.
+//!
 //! A client of its Unix socket writes `tcp 0.0.0.0:8080`, `udp 0.0.0.0:53` or `quic 0.0.0.0:443`
 //! and a line feed. The response is one message: the socket itself (`SCM_RIGHTS`), or an error
 //! text.
