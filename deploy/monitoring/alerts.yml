@@ -16,7 +16,7 @@ groups:
           summary: "Site {{ $labels.site }} returns server errors"
           description: "More than 5 % of its responses have a status of 500 or more: {{ $value | humanize }} per second."
           action: "`meridian status` shows which origin fails, and why. Fix it; meanwhile edges serve cached responses."
-          runbook: deploy/manual/guides/origin-failures.md#when-an-origin-fails
+          runbook: deploy/manual/guides/outages.md#when-an-origin-fails
 
       - alert: MeridianSlowOrigin
         expr: |
@@ -27,7 +27,7 @@ groups:
           summary: "Clients of site {{ $labels.site }} wait for its origin"
           description: "One in ten cache misses takes {{ $value | humanizeDuration }} or more."
           action: "Check the load of the origin. With shorter timeouts, clients get stale responses sooner."
-          runbook: deploy/manual/guides/origin-failures.md#timeouts
+          runbook: deploy/manual/guides/outages.md#timeouts
 
       - alert: MeridianNoEdge
         # Without front doors, only the replicas notice it.
@@ -74,7 +74,7 @@ groups:
           summary: "Edges have stopped sending requests to {{ $labels.upstream }}"
           description: "It fails or is too slow: the breakers of {{ $value }} edges have not closed for 5 minutes. Uncached requests get a 503."
           action: "Fix the origin. The breakers close automatically, unless an operator has forced them open."
-          runbook: deploy/manual/guides/origin-failures.md#circuit-breaker
+          runbook: deploy/manual/guides/outages.md#circuit-breaker
 
       - alert: MeridianDiskOff
         expr: edge_disk_on == 0

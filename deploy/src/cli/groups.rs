@@ -84,7 +84,7 @@ pub(crate) const GROUPS: &[Group] = &[
         title: "Test and measure",
         commands: &[
             ("traffic", Some("guides/hit-ratio")),
-            ("outage", Some("guides/outage-report")),
+            ("outage", Some("guides/outages")),
             ("load", Some("guides/load-testing")),
             ("net", Some("start/local-cdn")),
             ("demo", Some("guides/demos")),

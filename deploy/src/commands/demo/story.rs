@@ -39,13 +39,13 @@ pub(crate) fn select_story(name: DemoName) -> Story {
             protection: "the circuit breaker",
             columns: Some(["with breaker", "no breaker"]),
             lesson: "A breaker spares a failing origin, but refuses some requests as it recovers.",
-            next: "to tune the breaker, see `meridian help origin-failures`",
+            next: "to tune the breaker, see `meridian help outages#circuit-breaker`",
         },
         DemoName::RetryStorm => Story {
             protection: "the retry budget of the second run",
             columns: None,
             lesson: "Retries multiply the load on a failing origin, unless they are limited.",
-            next: "keep budget and breaker on; see `meridian help origin-failures`",
+            next: "keep budget and breaker on; see `meridian help outages#when-an-origin-fails`",
         },
         DemoName::Herd => Story {
             protection: "the cache and its request collapsing",

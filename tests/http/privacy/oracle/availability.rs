@@ -103,7 +103,7 @@ fn check_failure_ttl(visit: &Visit<'_>, earlier: &[&Visit<'_>], verdict: &mut Ve
     }
     let is_lasting = |fetch: &&Fetch| {
         let pages = history.pages.get(fetch.step..=exchange.last_step);
-        // origin-failures.md, RFC 9112 §9.5: a closed connection says nothing about the next one.
+        // RFC 9112 §9.5: a closed connection says nothing about the next one.
         fetch.status != 0
             && pages.is_some_and(|pages| pages.iter().all(|page| page.outage.is_some()))
     };

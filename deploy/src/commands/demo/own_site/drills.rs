@@ -210,7 +210,7 @@ fn describe_runs(runs: &[Run; 2]) -> Document {
     }
     let failed = Vec::from_iter(with.failing.failed_urls.iter().cloned());
     let next = if failed.is_empty() {
-        "Next: to tune the timeouts and the breaker, see `meridian help origin-failures`."
+        "Next: to tune the timeouts and the breaker, see `meridian help outages#timeouts`."
     } else {
         "Next: `meridian demo outage URL` shows why a URL has no copy, and the fix."
     };
