@@ -176,9 +176,8 @@ fn an_anchor_selects_a_section_with_its_subsections() {
 #[test]
 fn a_moved_section_is_found_at_its_old_page() {
     let rows = [
-        ("origins#circuit-breaker", "guides/origin-failures"),
-        ("origins#websocket", "guides/origin-protocols"),
-        ("origins#shields", "guides/shields"),
+        ("origins#circuit-breaker", "guides/outages"),
+        ("origins#shields", "guides/region-cache"),
         ("upgrade#upgrade-to-080", "operate/release-notes"),
     ];
     for (typed, want) in rows {
