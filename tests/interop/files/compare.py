@@ -7,7 +7,7 @@ import urllib.parse
 
 from cases import SEVERAL_RANGES, find_exception, list_cases
 
-MANUAL = pathlib.Path("deploy/manual/reference/file-serving.md")
+MANUAL = pathlib.Path("deploy/manual/guides/static-files.md")
 
 
 def observe(server, case):
