@@ -90,7 +90,7 @@ impl History {
 }
 
 impl Fetch {
-    /// A signature that no rule has checked may be the origin's own (cache-behaviour.md).
+    /// A signature that no rule has checked may be the origin's own (caching.md).
     pub(super) fn has_token_in_url(&self) -> bool {
         self.target.contains("signature=")
     }
