@@ -3,6 +3,10 @@
 //! A purge searches for nothing and deletes nothing. It raises a counter for its selectors, and
 //! each lookup checks whether its response was fetched before that.
 //!
+//! A response that is in flight during a purge may predate the change at the origin. Deleting
+//! entries would miss it, and would cost time for each match. Timestamps would need synchronized
+//! clocks, and a lease for each fetch would need a search for that fetch.
+//!
 //! # Words
 //! Two things say how far purges have got: one for the cluster, and one within an edge.
 //!
@@ -12,6 +16,9 @@
 //! - An **epoch** counts the purges that one edge has applied, including those that are in no log,
 //!   such as after a POST. It means nothing at another edge. Each purged selector stores the epoch
 //!   of its newest purge. The **stamp** of a response is the epoch at which its fetch began.
+//! - The **mark** of a cached response has its stamp, its tags and the epoch of its last check, so
+//!   a hit usually compares two numbers. A **ticket** does for a withdrawal by the origin what the
+//!   stamp does for a purge.
 //!
 //! **A response is purged if its stamp is lower than the epoch of a selector that matches it.**
 //!
@@ -34,7 +41,15 @@
 //!    response, so a fetch that was in flight cannot undo the purge.
 //! 9. **Free.** `Store::sweep` later drops the purged responses, and then their selectors.
 //!
-//! An edge without a control plane gets purges at its admin listener, and begins at step 5.
+//! Other purges join this path:
+//! - The console's form (`deploy/console/src/purges.rs`) begins at step 2. So does a `PURGE`
+//!   request (`edge/proxy/src/request/purge_method.rs`), which is sent once more to wait for edges.
+//! - An edge without a control plane gets purges at its listeners, and begins at step 5.
+//! - A site change (`Purger::purge_paths`) begins at step 6. So does an unsafe method (`invalidate`
+//!   in `edge/proxy/src/pass/side_effects.rs`): at shields, then at owners, then at this edge.
+//!
+//! In `tests/models`, `purge_race.rs`, `restart.rs` and `moving_hosts.rs` check the hard cases in
+//! every order of events.
 //!
 //! # Modules
 //! - [`epochs`] applies a purge in constant time, with [`selector_table`], [`selector_hashes`],

@@ -32,6 +32,9 @@ pub fn list_purge_keys(site: &CompiledSite, host: Option<&str>, target: &Uri) ->
 }
 
 /// The key whose purge covers all encodings of the target of `key`, if that is another one.
+///
+/// Cache keys keep `@` and `%40` apart, because an origin may. So a purge adds a selector in one
+/// common encoding, and a response is checked in both its own encoding and that one.
 fn fold_key(key: &str) -> Option<String> {
     let target = resource(key).target;
     Some(format!("{}{}", key.strip_suffix(target)?, fold_target(target)?))

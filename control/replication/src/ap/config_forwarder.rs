@@ -1,5 +1,6 @@
 //! Forwards configuration from the consensus log to AP replicas, as the log of one more replica. So
-//! edges receive both kinds of changes in one stream with one cursor.
+//! edges receive both kinds of changes in one stream with one cursor. Two streams would lack a
+//! common point to resume at, and sites that are sent separately could go back in time.
 //!
 //! Entry `n` of the consensus log becomes operation `n` of a virtual replica with a reserved name.
 //! Each replica adds the entries that it has applied, and exchanges them like any others. So a

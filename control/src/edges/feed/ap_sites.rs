@@ -1,7 +1,8 @@
 //! Sends sites in AP mode to edges whose purges come from a CP log.
 //!
 //! The CP log does not contain these sites, so an edge's cursor does not cover them. Each stream
-//! begins with all sites, and then sends their changes.
+//! begins with all sites, and then sends their changes. That is simpler than exposing a combined
+//! cursor to every API client.
 //!
 //! # Invariants
 //! - Sending a site does not move an edge's cursor.

@@ -1,5 +1,8 @@
 //! Combines the leases of edges with their log positions, to decide which edges a purge waits for,
 //! and how long.
+//!
+//! A disconnected edge counts as done (`lapsed`) only if all its routes are `fail_closed` and its
+//! lease has expired. With `purges = "ap"`, only acknowledgements count.
 
 use std::future::pending;
 use std::time::Duration;

@@ -145,6 +145,11 @@ impl ControlLag {
     /// Whether the edge may have missed a purge of a response with this stamp: it is from before a
     /// restore, or from before the restart and the edge has not caught up since, or the edge is
     /// not registered.
+    ///
+    /// Such a response is revalidated even under `serve_stale`. A 304 gives it a new stamp; a
+    /// missed purge has a higher epoch when it arrives, and still applies. If the origin fails, the
+    /// response may replace the error, and stays unconfirmed. A sliced file is confirmed by its
+    /// head, whose validator all slices share. A function that has read one cannot `put`.
     #[inline]
     pub fn is_unconfirmed(&self, stamp: u64) -> bool {
         stamp < self.first_stamp.load(Ordering::Acquire)

@@ -16,6 +16,13 @@
 //! - An unknown cursor is reported as unknown, and callers choose the safe side.
 //! - Bounded: the oldest cursors are dropped.
 //!
+//! # Limits
+//! - With `purges=cp,config=ap`, sites have no cursor. A parent with another version of a site is
+//!   then recognised only by the site's fingerprint, which does not show a reverted change.
+//! - With AP, all replicas can lose an operation that one edge has applied. Parents never reach its
+//!   cursor, and it reports `tier_bypassed` until all replicas are reachable. It then gets a
+//!   snapshot, as after a restore.
+//!
 //! `meridian_control_wire` compares cursors, across elections by the [`Lineage`] of the log.
 
 use std::collections::{HashMap, VecDeque};

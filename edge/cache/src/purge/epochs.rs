@@ -656,6 +656,10 @@ impl Epochs {
 
     /// Calls `remove_purged` if many invalidations stay only for the records on disk. That returns
     /// whether it has durably removed all purged ones.
+    ///
+    /// A record can keep a selector in the table for weeks, and visitors must not be able to fill
+    /// it. Removing only the cache key of the POST would not do: that misses the URL under other
+    /// schemes, rules and rewrites, and its slices.
     pub(crate) fn sweep_disk_if_due(&self, oldest: u64, remove_purged: impl FnOnce() -> bool) {
         let after = self.disk.lock().find_limits(oldest).invalidations;
         let up_to = self.find_oldest_live();

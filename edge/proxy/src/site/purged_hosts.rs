@@ -4,6 +4,9 @@
 //! purged if those purges would have covered the responses for its other hosts. That applies only
 //! to hosts that it lists, or takes with a wildcard: otherwise, removing a site would empty the
 //! cache of the site that its hosts fall back to.
+//!
+//! Once `MAX_HOSTS` hosts were purged, a running edge purges every site that gets a new host. That
+//! does not cover a host that is added to the file of a stopped edge.
 
 use std::collections::{BTreeMap, BTreeSet};
 
