@@ -230,7 +230,7 @@ fn has_other_login(own: &Effective<'_>, fetch: &Fetch) -> bool {
 fn check_sharing(visit: &Visit<'_>, own: &Effective<'_>, fetch: &Fetch) -> Option<String> {
     let site = visit.site;
     let has_stated_ttl = fetch.answer.states_ttl() || site.has_ttl_rule();
-    // function-cache.md: the function chooses the key, and so who shares an entry.
+    // functions.md: the function chooses the key, and so who shares an entry.
     let shares_logins = site.store_with_cookies
         || own.has(Action::StoreWithCookies)
         || visit.response.reports("cache-api");
@@ -345,7 +345,7 @@ fn find_reason_to_share(
         ("a comparison", fetch.has_page() && is_compared),
         ("serve_with_cookies", has_session && site.serves_cookies()),
         ("a failure", !fetch.is_error() && may_replace_failure(visit, page, true)),
-        // function-cache.md: the function chooses the key, and so who shares an entry.
+        // functions.md: the function chooses the key, and so who shares an entry.
         ("the Cache API", response.reports("cache-api")),
     ];
     reasons.into_iter().find(|(_, applies)| *applies).map(|(reason, _)| reason)

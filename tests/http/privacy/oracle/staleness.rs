@@ -9,7 +9,7 @@ pub(super) fn check(visit: &Visit<'_>, verdict: &mut Verdict) {
     // caching.md: by default, the edge ignores a client's directives.
     let accepts_stale = visit.request.headers.get("cache-control") == Some("max-stale")
         && visit.site.settings.contains(&"honour_client_directives = true");
-    // A collapsed request shares a fetch that is still running. function-cache.md: the TTL of an
+    // A collapsed request shares a fetch that is still running. functions.md: the TTL of an
     // entry of the Cache API starts at `put`.
     if visit.response.reports("collapsed") || visit.response.reports("cache-api") || accepts_stale {
         return;

@@ -12,7 +12,7 @@ use crate::privacy::oracle::visit::Visit;
 pub(crate) const SETTLING_REQUESTS: usize = 6;
 
 pub(super) fn check(visit: &Visit<'_>, visits: &[Visit<'_>], verdict: &mut Verdict) {
-    // function-cache.md: the entries of the Cache API are separate from what `fetch()` caches.
+    // functions.md: the entries of the Cache API are separate from what `fetch()` caches.
     if visit.response.reports("cache-api") {
         return;
     }
