@@ -118,7 +118,7 @@ fn check_hops(visit: &Visit<'_>, method: &str, hops: &[Hop], verdict: &mut Verdi
                     Some(badge) => format!("{key} with a {badge} badge"),
                     None => format!("{key} at the {}", hop.cause),
                 };
-                // access-control.md: a function decides on the headers of its own responses.
+                // authentication.md: a function decides on the headers of its own responses.
                 let is_own_page = visit.response.function.is_none() && hop.cause != "error page";
                 if *is_met && *key != "guard" && is_own_page && !visit.response.is_private {
                     verdict.add_violation(Access, format!("public despite {what}"));
