@@ -157,7 +157,7 @@ def start_servers(stack, home):
     origin = ThreadingHTTPServer(("127.0.0.1", 0), Origin)
     threading.Thread(target=origin.serve_forever, daemon=True).start()
     ports = {"origin": origin.server_port} | {name: free_port() for name in ("edge", "admin", "caddy", "nginx")}
-    manual = Path("deploy/manual/reference/simulation.md").read_text()
+    manual = Path("deploy/manual/guides/load-testing.md").read_text()
     nginx = NGINX.replace("MANUAL_FORMAT", manual.split("```nginx")[1].split("```")[0])
     servers = {
         "edge": (EDGE, [MERIDIAN, "edge", "--config"]),
