@@ -158,7 +158,6 @@ mod tests {
         caching_commands_run: "deploy/manual/guides/caching.md",
         origins_commands_run: "deploy/manual/guides/origins.md",
         outages_commands_run: "deploy/manual/guides/outages.md",
-        outage_report_commands_run: "deploy/manual/guides/outage-report.md",
         rate_limits_commands_run: "deploy/manual/guides/rate-limits.md",
         authentication_commands_run: "deploy/manual/guides/authentication.md",
         redirects_commands_run: "deploy/manual/guides/redirects.md",
