@@ -79,7 +79,7 @@ impl Download {
     fn build_head(&self, remainder: &Remainder) -> Parts {
         let mut head = self.head.clone();
         // `Authorization` may be a signature over the headers, so leave them unchanged in that
-        // case.
+        // case. The edge then sends its response again, and the delivered bytes are skipped.
         if !head.headers.contains_key(header::AUTHORIZATION)
             && let Some(range) = remainder.format_range()
         {
