@@ -1,8 +1,8 @@
 //! The client for the APIs of nodes: takes URLs, fails over between replicas, and returns
 //! human-readable errors.
 //!
-//! Each call opens a new connection, unless the client is for polling. With `https`, the node must
-//! present a certificate from the cluster's CA: see `MERIDIAN_AUTHORITY`.
+//! Each call opens a new connection, unless the client is for polling or has keep-alive. With `https`,
+//! the node must present a certificate from the cluster's CA: see `MERIDIAN_AUTHORITY`.
 //!
 //! # Invariants
 //! - Each call has a timeout, by default 5 s, and a max response size, by default
@@ -123,6 +123,8 @@ pub struct Client {
     max_size: usize,
     is_uncounted: bool,
     is_polling: bool,
+    /// The idle connections of a client with keep-alive. Shared by clones.
+    pool: Option<Arc<Pool>>,
 }
 
 /// What a web server has at a URL.
@@ -174,6 +176,7 @@ impl Client {
             max_size: MAX_RESPONSE_SIZE,
             is_uncounted: false,
             is_polling: false,
+            pool: None,
         })
     }
 
@@ -263,6 +266,13 @@ impl Client {
     #[must_use]
     pub fn for_polling(self) -> Self {
         Self { is_uncounted: true, is_polling: true, ..self }
+    }
+
+    /// Reuses up to `connections`. A request may then be sent twice, so each must be safe to repeat.
+    #[must_use]
+    pub fn with_keep_alive(self, connections: usize) -> Self {
+        let pool = Pool::with_limits(Retry::Always, connections, Duration::MAX);
+        Self { pool: Some(Arc::new(pool)), ..self }
     }
 
     /// Sets the `Host` of the requests.
@@ -615,10 +625,10 @@ impl Client {
         let method = request.method().clone();
         let span = start_request_span(&method, request.headers_mut());
         let deadline = sys::now() + self.timeout;
-        let result = if self.is_polling {
-            POOL.call(&self.url(""), &client, request, self.max_size, deadline).await
-        } else {
-            client.call(request, self.max_size, deadline).await
+        let pool = if self.is_polling { Some(&*POOL) } else { self.pool.as_deref() };
+        let result = match pool {
+            Some(pool) => pool.call(&self.url(""), &client, request, self.max_size, deadline).await,
+            None => client.call(request, self.max_size, deadline).await,
         };
         let response = result.map_err(|error| self.map_call_error(&target, error))?;
         if let Some(mut span) = span {
@@ -736,6 +746,9 @@ pub fn encode_query(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
     use super::encode_query;
 
     #[test]
@@ -744,5 +757,33 @@ mod tests {
             encode_query("http://a:1/b c?d=1&e#f%20+"),
             "http://a:1/b%20c%3Fd%3D1%26e%23f%2520%2B"
         );
+    }
+
+    #[tokio::test]
+    async fn only_a_client_with_keep_alive_reuses_its_connection() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let plain = super::Client::new(&format!("http://{}", listener.local_addr().unwrap()), None)
+            .unwrap();
+        let serve = async {
+            for number in 1..10 {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                let response = format!("HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n{number}");
+                while stream.read(&mut [0; 4_096]).await.unwrap_or(0) > 0 {
+                    stream.write_all(response.as_bytes()).await.unwrap();
+                }
+            }
+        };
+        let call = async {
+            let reusing = plain.clone().with_keep_alive(1);
+            let mut connections = Vec::<u8>::new();
+            for client in [&plain, &plain, &reusing, &reusing.clone()] {
+                connections.push(client.get("/").await.unwrap());
+            }
+            connections
+        };
+        tokio::select! {
+            () = serve => unreachable!(),
+            connections = call => assert_eq!(connections, [1, 2, 3, 3]),
+        }
     }
 }

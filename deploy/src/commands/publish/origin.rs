@@ -5,7 +5,6 @@
 //! - Bytes that the origin has received are not sent again, even after a broken connection.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +15,7 @@ use meridian_report::client::Client;
 use meridian_report::client::error::ClientError;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::commands::publish::upload::Upload;
@@ -85,6 +84,7 @@ pub(crate) struct UploadStats {
 impl OriginClient {
     pub(crate) fn new(url: &str, token: Option<String>) -> Result<Self, ClientError> {
         let client = Client::new(url, token)?.with_timeout(REQUEST_TIMEOUT);
+        let client = client.with_keep_alive(MAX_CONCURRENT);
         Ok(Self { url: url.to_owned(), client })
     }
 
@@ -117,12 +117,9 @@ impl OriginClient {
         let prepare = async || self.client.post_once("/v1/releases", manifest.clone(), &key).await;
         loop {
             let prepared: MissingFiles = retry_until(deadline, &prepare).await?;
-            if prepared.missing.is_empty() {
-                return Ok(sent);
-            }
             let outcome = self.upload_missing(upload, prepared.missing, bar, &mut sent).await;
             match outcome {
-                Ok(()) => {}
+                Ok(()) => return Ok(sent),
                 // The next list of missing files has the offsets to resume from.
                 Err(CommandError::Client(error))
                     if is_resumable(&error) && Instant::now() < deadline =>
@@ -184,15 +181,14 @@ async fn upload_file(
     bar: &ProgressBar,
 ) -> Result<u64, CommandError> {
     let target = format!("/v1/releases/contents/{sha256}");
-    let file = upload.files.get(sha256).cloned();
+    let file = upload.files.get(sha256);
     let file = file.ok_or_else(|| {
         CommandError::Failed(format!("an origin requests {sha256}, which is not in the release"))
     })?;
     let mut offset = from;
     loop {
-        let reader = file.clone();
-        let chunk = spawn_blocking(move || reader.read_chunk(offset, CHUNK_SIZE)).await;
-        let chunk = chunk.map_err(io::Error::other).flatten().map_err(|error| {
+        // The file was just hashed, so this rarely waits, and another thread would cost more.
+        let chunk = file.read_chunk(offset, CHUNK_SIZE).map_err(|error| {
             CommandError::Failed(format!("cannot read {:?} any more: {error}", file.source))
         })?;
         let length = u64::try_from(chunk.len()).unwrap_or_default();

@@ -94,7 +94,7 @@ async fn crawl_site(
     args: &SeedArgs,
 ) -> Result<Crawl, CommandError> {
     let client = client.with_host(first.authority()).with_timeout(TIMEOUT);
-    let client = client.with_max_size(MAX_BODY.to_usize());
+    let client = client.with_max_size(MAX_BODY.to_usize()).with_keep_alive(1);
     let fetch = async |path: &str| fetch_as_guest(&client, path).await;
     print_notice(&format!("crawling up to {} pages from {first}", args.max_pages));
     let mut crawl = Crawl::new(first, "");

@@ -91,7 +91,7 @@ pub(super) async fn push_dir(
         let cursor = store.cursor.and_then(|cursor| HeaderValue::from_str(cursor.as_str()).ok());
         receivers.push(PushTarget {
             edge,
-            admin: admin.with_timeout(UPLOAD_TIMEOUT),
+            admin: admin.with_timeout(UPLOAD_TIMEOUT).with_keep_alive(WORKERS_PER_EDGE),
             cursor,
             capacity: store.capacity,
         });
