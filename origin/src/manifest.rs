@@ -3,7 +3,7 @@
 //! Exchanged between `meridian publish` and origins. Equal manifests have equal names on every
 //! origin.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashMap};
 
 use meridian_config::hex;
 use percent_encoding::{AsciiSet, utf8_percent_encode};
@@ -59,7 +59,7 @@ impl Manifest {
     }
 
     /// The size of each blob, by hash.
-    pub fn blob_sizes(&self) -> BTreeMap<&str, u64> {
+    pub fn blob_sizes(&self) -> HashMap<&str, u64> {
         self.files.values().map(|entry| (entry.sha256.as_str(), entry.size)).collect()
     }
 
@@ -68,7 +68,7 @@ impl Manifest {
     /// # Errors
     /// The first violated rule, with its path.
     pub fn check(&self, max_file: u64) -> Result<(), String> {
-        let mut sizes: BTreeMap<&str, u64> = BTreeMap::new();
+        let mut sizes = HashMap::with_capacity(self.files.len());
         for (path, entry) in &self.files {
             let fail = |rule: String| Err(format!("files[{path:?}]{rule}"));
             let mut names = path.split('/');
@@ -99,14 +99,16 @@ impl Manifest {
     /// The paths that were added, removed or changed since `before`, and may thus be stale in
     /// caches. Excludes immutable paths.
     pub fn changed_paths(&self, before: &Self) -> Vec<String> {
-        let paths: BTreeSet<&String> = self.files.keys().chain(before.files.keys()).collect();
+        let removed = before.files.keys().filter(|path| !self.files.contains_key(*path));
         let differs = |path: &&String| {
             let old = before.files.get(*path);
             let new = self.files.get(*path);
             let is_immutable = old.into_iter().chain(new).all(|entry| entry.immutable);
             !is_immutable && old.map(|old| &old.sha256) != new.map(|new| &new.sha256)
         };
-        paths.into_iter().filter(differs).cloned().collect()
+        let mut paths = Vec::from_iter(self.files.keys().chain(removed).filter(differs).cloned());
+        paths.sort_unstable();
+        paths
     }
 
     /// An immutable path whose content differs in `other`.

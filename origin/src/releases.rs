@@ -17,7 +17,7 @@ mod format;
 mod history;
 mod integrity;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -76,9 +76,9 @@ pub(crate) struct Releases {
 #[derive(Debug, Default)]
 struct Snapshot {
     /// The name and manifest of the current release. The manifest is `None` if it cannot be read.
-    current: Option<(String, Option<Manifest>)>,
-    /// Immutable files of all retained releases.
-    assets: HashMap<String, Entry>,
+    current: Option<(String, Option<Arc<Manifest>>)>,
+    /// The manifests of all retained releases that can be read.
+    manifests: Vec<Arc<Manifest>>,
     /// Size of each blob.
     sizes: HashMap<String, u64>,
     /// When the current release was published.
@@ -190,7 +190,7 @@ impl Releases {
         let snapshot = self.snapshot();
         let path = &*target.path;
         let Some((_, Some(manifest))) = snapshot.current.as_ref() else {
-            let Some(asset) = snapshot.assets.get(path) else {
+            let Some(asset) = snapshot.find_asset(path) else {
                 return snapshot.current.is_some().then(unreadable_release);
             };
             // An asset of a page that is still open in a browser.
@@ -205,7 +205,7 @@ impl Releases {
         let path = merged.as_deref().unwrap_or(path);
         let index = format!("{path}{}{INDEX}", if path.ends_with('/') { "" } else { "/" });
         let file_path = if path.ends_with('/') { index.as_str() } else { path };
-        let entry = manifest.files.get(file_path).or_else(|| snapshot.assets.get(file_path));
+        let entry = manifest.files.get(file_path).or_else(|| snapshot.find_asset(file_path));
         // `publish` skips these, but stored releases and other clients of the API may have them.
         let entry = entry.filter(|_| !has_php_name(file_path));
         let lookup = match entry {
@@ -350,6 +350,7 @@ impl Snapshot {
                 snapshot.is_complete = false;
             }
             let manifest = result.ok();
+            let sizes = manifest.as_ref().map(|manifest| manifest.blob_sizes()).unwrap_or_default();
             if let Some(change) = history.last_change(release) {
                 snapshot.summaries.push(ReleaseSummary {
                     release: release.to_owned(),
@@ -361,12 +362,13 @@ impl Snapshot {
                     at: rfc3339(change.at_ms),
                     by: change.by.clone(),
                     files: manifest.as_ref().map_or(0, |manifest| manifest.files.len()),
-                    bytes: manifest.as_ref().map_or(0, |loaded| loaded.blob_sizes().values().sum()),
+                    bytes: sizes.values().sum(),
                     unreadable,
                 });
             }
             let published_at = history.published_at(release);
-            manifest.iter().for_each(|manifest| snapshot.add(manifest, published_at));
+            snapshot.add_blobs(sizes, published_at);
+            snapshot.manifests.extend(manifest.clone());
             if current == Some(release) {
                 snapshot.published_at = published_at;
                 snapshot.current = Some((release.to_owned(), manifest));
@@ -376,18 +378,24 @@ impl Snapshot {
         snapshot
     }
 
-    /// Adds the blobs of a release, and its immutable paths.
-    fn add(&mut self, manifest: &Manifest, published_at: Option<SystemTime>) {
-        if let Some(time) = published_at {
-            for entry in manifest.files.values().filter(|entry| entry.size > MAX_HASHED) {
-                let latest = self.verified_at.entry(entry.sha256.clone()).or_insert(time);
+    /// Adds the blobs of a release, given their sizes.
+    fn add_blobs(&mut self, sizes: HashMap<&str, u64>, published_at: Option<SystemTime>) {
+        for (sha256, size) in sizes {
+            if let Some(time) = published_at.filter(|_| size > MAX_HASHED) {
+                let latest = self.verified_at.entry(sha256.to_owned()).or_insert(time);
                 *latest = time.max(*latest);
             }
+            match self.sizes.get_mut(sha256) {
+                Some(known) => *known = size,
+                None => _ = self.sizes.insert(sha256.to_owned(), size),
+            }
         }
-        let assets = manifest.files.iter().filter(|(_, entry)| entry.immutable);
-        self.assets.extend(assets.map(|(path, entry)| (path.clone(), entry.clone())));
-        let sizes = manifest.blob_sizes().into_iter();
-        self.sizes.extend(sizes.map(|(sha256, size)| (sha256.to_owned(), size)));
+    }
+
+    /// The immutable file at `path` in any retained release.
+    fn find_asset(&self, path: &str) -> Option<&Entry> {
+        let mut entries = self.manifests.iter().filter_map(|manifest| manifest.files.get(path));
+        entries.rfind(|entry| entry.immutable)
     }
 }
 
@@ -434,6 +442,5 @@ fn missing_blobs(store: &BlobStore, manifest: &Manifest) -> io::Result<BTreeMap<
 
 /// Removes files that no retained release needs.
 fn remove_unused(store: &BlobStore, history: &History, snapshot: &Snapshot, keep: usize) {
-    let blobs: BTreeSet<&str> = snapshot.sizes.keys().map(String::as_str).collect();
-    store.remove_unused(&history.retained(keep), snapshot.is_complete.then_some(&blobs));
+    store.remove_unused(&history.retained(keep), snapshot.is_complete.then_some(&snapshot.sizes));
 }

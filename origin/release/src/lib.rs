@@ -37,7 +37,6 @@ mod url_ref;
 
 use std::collections::BTreeSet;
 
-use crate::naming::Namer;
 use crate::site::{Options, Release, Site};
 
 /// Whether a file with this name may contain references, so that its text is needed.
@@ -52,9 +51,7 @@ pub fn list_dependencies(path: &str, text: &str) -> BTreeSet<String> {
 
 /// Creates a release of `site`.
 pub fn version_assets(site: &Site, options: &Options) -> Release {
-    let mut namer = Namer::scan(site, options);
-    namer.name_assets();
-    namer.finish()
+    naming::version_assets(site, options)
 }
 
 #[cfg(test)]

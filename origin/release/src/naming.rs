@@ -56,10 +56,15 @@ struct VersionedName {
     integrity: String,
 }
 
-/// The rewritten text and the hash of a file.
+/// The rewritten text and the hash of a file, and what became of its references.
+#[derive(Default)]
 struct Output {
     text: Option<Arc<str>>,
     sha256: Digest,
+    rewritten: u64,
+    skipped: BTreeSet<Skipped>,
+    /// Files that have a versioned name, although this one refers to them by a fixed name.
+    misnamed: Vec<String>,
 }
 
 /// Passes the references of the file at `path` to `visit`.
@@ -92,63 +97,77 @@ pub(crate) fn list_dependencies(path: &str, text: &str) -> BTreeSet<String> {
     paths
 }
 
+/// Implements [`crate::version_assets`].
+///
+/// Most of the work is to parse pages, so they are parsed only once, when all names are known. It is
+/// repeated only if a file turns out to need its own name, as a service worker does.
+pub(crate) fn version_assets(site: &Site, options: &Options) -> Release {
+    let mut namer = Namer::scan(site, options);
+    loop {
+        namer.name_assets();
+        let (release, misnamed) = namer.build_release();
+        if misnamed.is_empty() {
+            return release;
+        }
+        namer.keep_names(&misnamed);
+    }
+}
+
 /// The state for assigning versioned names to the files of a site.
-pub(crate) struct Namer<'s> {
+struct Namer<'s> {
     site: &'s Site,
     options: &'s Options,
-    /// Files that keep their name because of how they are referenced.
-    fixed_names: BTreeSet<&'s str>,
-    /// The files that each asset loads.
+    /// Each file that gets a versioned name, with those among them that it loads.
     deps: Dependencies<'s>,
     names: BTreeMap<&'s str, VersionedName>,
     outputs: BTreeMap<&'s str, Output>,
-    report: Report,
 }
 
 impl<'s> Namer<'s> {
-    /// Reads all files once to find their references.
-    pub(crate) fn scan(site: &'s Site, options: &'s Options) -> Self {
+    /// Reads the assets to find their references.
+    fn scan(site: &'s Site, options: &'s Options) -> Self {
         let mut namer = Self {
             site,
             options,
-            fixed_names: BTreeSet::new(),
             deps: BTreeMap::new(),
             names: BTreeMap::new(),
             outputs: BTreeMap::new(),
-            report: Report::default(),
         };
-        let mut graph: Dependencies<'s> = BTreeMap::new();
         for path in site.keys() {
+            if !namer.is_versioned(path) {
+                continue;
+            }
             let mut loaded = Vec::new();
-            let mut fixed_names = Vec::new();
             // Errors are reported later, when the file is written.
             let _unreadable = namer.rewrite_file(path, &mut |url_ref| {
                 let target = SiteUrl::parse(url_ref.base, url_ref.url)?;
                 let (target, _) = site.get_key_value(&target.path)?;
-                match url_ref.role {
-                    UrlRole::Load | UrlRole::Import => loaded.push(target.as_str()),
-                    UrlRole::FixedName => fixed_names.push(target.as_str()),
-                    UrlRole::Link { .. } | UrlRole::Computed => {}
+                if matches!(url_ref.role, UrlRole::Load | UrlRole::Import)
+                    && namer.is_versioned(target)
+                {
+                    loaded.push(target.as_str());
                 }
                 None
             });
-            namer.fixed_names.extend(fixed_names);
-            graph.insert(path, loaded);
+            namer.deps.insert(path, loaded);
         }
-        graph.retain(|path, _| namer.is_versioned(path));
-        for deps in graph.values_mut() {
-            deps.retain(|target| namer.is_versioned(target));
-        }
-        namer.deps = graph;
         namer
     }
 
-    /// Whether the file gets a versioned name.
+    /// Gives these files no versioned name, and forgets all names, which may depend on theirs.
+    fn keep_names(&mut self, paths: &BTreeSet<String>) {
+        self.deps.retain(|path, _| !paths.contains(*path));
+        for deps in self.deps.values_mut() {
+            deps.retain(|target| !paths.contains(*target));
+        }
+        self.names.clear();
+    }
+
+    /// Whether the file gets a versioned name, unless a reference needs its own.
     fn is_versioned(&self, path: &str) -> bool {
         let keeps_name = matches!(detect_language(path), Some(Language::Html | Language::WebManifest))
             || WELL_KNOWN.contains(&path)
             || path.contains("/.") // server settings and /.well-known/
-            || self.fixed_names.contains(path)
             || self.options.keep.iter().any(|pattern| pattern.matches(path));
         !keeps_name && !self.is_hashed(path)
     }
@@ -158,7 +177,7 @@ impl<'s> Namer<'s> {
     }
 
     /// Assigns versioned names to all assets, dependencies first.
-    pub(crate) fn name_assets(&mut self) {
+    fn name_assets(&mut self) {
         for members in find_components(&self.deps) {
             let is_acyclic = match members.as_slice() {
                 [only] => self.deps.get(only).is_none_or(|deps| !deps.contains(only)),
@@ -206,15 +225,37 @@ impl<'s> Namer<'s> {
 
     /// Rewrites the file with all versioned names that are assigned so far.
     fn render(&self, path: &str) -> Output {
-        let changed = self.rewrite_file(path, &mut |url_ref| self.find_replacement(&url_ref).ok());
-        let text = changed.ok().flatten().map(Arc::<str>::from);
-        let sha256 = match (&text, self.site.get(path)) {
+        let mut output = Output::default();
+        let skip = |reference, why| Skipped { file: path.to_owned(), reference, why };
+        let changed = self.rewrite_file(path, &mut |url_ref| {
+            if url_ref.role == UrlRole::FixedName {
+                let target = SiteUrl::parse(url_ref.base, url_ref.url).map(|target| target.path);
+                output.misnamed.extend(target.filter(|path| self.deps.contains_key(path.as_str())));
+            }
+            let replacement = self.find_replacement(&url_ref);
+            match &replacement {
+                Ok(_) => output.rewritten += 1,
+                Err(None) => {}
+                Err(Some(why)) => {
+                    output.skipped.insert(skip(Some(url_ref.url.to_owned()), why.clone()));
+                }
+            }
+            replacement.ok()
+        });
+        match changed {
+            Ok(text) => output.text = text.map(Arc::from),
+            Err(SyntaxError(why)) => {
+                output.rewritten = 0;
+                output.skipped = [skip(None, SkipReason::Unreadable(why))].into();
+            }
+        }
+        output.sha256 = match (&output.text, self.site.get(path)) {
             (Some(text), _) => Sha256::digest(text.as_bytes()).into(),
             (None, Some(Content::Text(text))) => Sha256::digest(text.as_bytes()).into(),
             (None, Some(Content::Opaque(digest))) => *digest,
             (None, None) => Digest::default(),
         };
-        Output { text, sha256 }
+        output
     }
 
     /// Passes the references of a file to `visit`, and returns its text if it changed.
@@ -248,14 +289,13 @@ impl<'s> Namer<'s> {
             return Err(Some(SkipReason::Bare));
         }
         let name = self.names.get(target.path.as_str());
-        let role = url_ref.role;
         match (name, role) {
             (Some(name), UrlRole::Load | UrlRole::Import) => Ok(Replacement {
                 url: target.with_hash(url, &name.hash),
                 integrity: Some(name.integrity.clone()),
             }),
-            (Some(_), _) => Err(Some(SkipReason::Link)),
-            (None, _) => Err(self.skip_reason(&target.path, role)),
+            _ if self.deps.contains_key(target.path.as_str()) => Err(Some(SkipReason::Link)),
+            _ => Err(self.skip_reason(&target.path, role)),
         }
     }
 
@@ -278,33 +318,17 @@ impl<'s> Namer<'s> {
         (!self.site.contains_key(&index)).then_some(SkipReason::Missing)
     }
 
-    /// Rewrites the files that keep their name, and reports the unchanged references.
-    pub(crate) fn finish(mut self) -> Release {
+    /// Rewrites the files that keep their name, and reports the unchanged references. The release is
+    /// valid only if no file is returned as misnamed.
+    fn build_release(&mut self) -> (Release, BTreeSet<String>) {
         let mut files = BTreeMap::new();
+        let mut report = Report::default();
+        let mut misnamed = BTreeSet::new();
         for path in self.site.keys() {
-            let mut skipped = BTreeSet::new();
-            let mut rewritten = 0;
-            let result = self.rewrite_file(path, &mut |url_ref| match self
-                .find_replacement(&url_ref)
-            {
-                Ok(replacement) => {
-                    rewritten += 1;
-                    Some(replacement)
-                }
-                Err(why) => {
-                    let reference = Some(url_ref.url.to_owned());
-                    skipped.extend(why.map(|why| Skipped { file: path.clone(), reference, why }));
-                    None
-                }
-            });
-            if let Err(SyntaxError(why)) = result {
-                rewritten = 0;
-                let why = SkipReason::Unreadable(why);
-                skipped = [Skipped { file: path.clone(), reference: None, why }].into();
-            }
-            self.report.rewritten += rewritten;
-            self.report.left.extend(skipped);
             let output = self.outputs.remove(path.as_str()).unwrap_or_else(|| self.render(path));
+            report.rewritten += output.rewritten;
+            report.left.extend(output.skipped);
+            misnamed.extend(output.misnamed);
             let file = File {
                 source: path.clone(),
                 text: output.text,
@@ -317,7 +341,7 @@ impl<'s> Namer<'s> {
             }
             files.insert(path.clone(), file);
         }
-        Release { files, report: self.report }
+        (Release { files, report }, misnamed)
     }
 }
 

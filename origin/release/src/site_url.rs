@@ -28,10 +28,10 @@ impl SiteUrl {
         if path.is_empty() || path.contains('\\') || is_external(path) || is_external(base) {
             return None;
         }
-        let mut segments: Vec<String> = Vec::new();
+        let mut full = String::with_capacity(base.len() + path.len());
         if !path.starts_with('/') {
             let (dir, _) = base.rsplit_once('/')?;
-            segments.extend(dir.split('/').skip(1).map(str::to_owned));
+            full.push_str(dir.find('/').and_then(|start| dir.get(start..)).unwrap_or_default());
         }
         let mut is_dir = false;
         for segment in path.strip_prefix('/').unwrap_or(path).split('/') {
@@ -39,13 +39,12 @@ impl SiteUrl {
             is_dir = matches!(&*name, "" | "." | "..");
             match &*name {
                 "." => {}
-                ".." => drop(segments.pop()),
+                ".." => full.truncate(full.rfind('/').unwrap_or_default()),
                 "" => {} // a trailing slash; no file has an empty segment
                 name if name.contains('/') => return None,
-                name => segments.push(name.to_owned()),
+                name => full.extend(["/", name]),
             }
         }
-        let mut full = segments.iter().fold(String::new(), |path, step| path + "/" + step);
         if is_dir {
             full.push('/');
         }

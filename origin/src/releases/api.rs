@@ -82,7 +82,7 @@ impl Releases {
     }
 
     /// Handles `GET` for one release.
-    pub(crate) async fn manifest(&self, release: &str) -> Result<Manifest, Problem> {
+    pub(crate) async fn manifest(&self, release: &str) -> Result<Arc<Manifest>, Problem> {
         if !self.snapshot().summaries.iter().any(|summary| summary.release == release) {
             return Err(unknown_release(release));
         }
@@ -126,7 +126,8 @@ impl Releases {
 
     async fn prepare(&self, meta: ChangeMeta, body: &[u8]) -> Result<Value, Problem> {
         let bad = |detail: String| Problem::new(Code::BadRequest, detail);
-        let manifest: Manifest = serde_json::from_slice(body).map_err(|e| bad(e.to_string()))?;
+        let manifest: Arc<Manifest> =
+            serde_json::from_slice(body).map_err(|e| bad(e.to_string()))?;
         let max = self.config.max_files.get();
         if manifest.files.len() > to_usize(max) {
             let detail = format!("the release has more than releases.max_files = {max} files");
@@ -163,6 +164,7 @@ impl Releases {
                 );
                 return Err(Problem::new(Code::Conflict, detail));
             }
+            tx.store.sync_blobs().map_err(|e| io_problem(&e))?;
             let by = meta.by.clone();
             let (switch, replayed) =
                 tx.history.switch(Some(&release), meta).map_err(key_mismatch)?;

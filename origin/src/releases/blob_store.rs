@@ -11,15 +11,18 @@
 //! - A file from `open_blob` matches the hash in its name: a damaged file is treated as missing.
 //! - `history.json` is replaced atomically, which publishes a release: readers see the old or the
 //!   new file, even after a crash.
+//! - A crash can lose a complete blob until [`BlobStore::sync_blobs`], but never leaves a part of one.
 //!
 //! All calls block.
 
-use std::collections::BTreeSet;
-use std::fs::{self, File, OpenOptions};
+use std::collections::{BTreeSet, HashMap};
+use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use meridian_config::atomic_file::{DEFAULT_MODE, sync_parent_dir, write_atomically};
+use parking_lot::Mutex;
 use serde::Serialize;
 
 use crate::manifest::Manifest;
@@ -53,6 +56,8 @@ struct HistoryFile<'h> {
 pub(crate) struct BlobStore {
     root: PathBuf,
     integrity: IntegrityCache,
+    /// The manifests that were read, by release, for as long as their files stay the same.
+    manifests: Mutex<HashMap<String, (FileVersion, Arc<Manifest>)>>,
 }
 
 /// The result of receiving a chunk of a blob.
@@ -74,7 +79,11 @@ impl BlobStore {
         for dir in [BLOBS, PARTS, MANIFESTS] {
             fs::create_dir_all(root.join(dir))?;
         }
-        Ok(Self { root: root.to_owned(), integrity: IntegrityCache::default() })
+        Ok(Self {
+            root: root.to_owned(),
+            integrity: IntegrityCache::default(),
+            manifests: Mutex::default(),
+        })
     }
 
     /// The path of the history.
@@ -96,18 +105,29 @@ impl BlobStore {
         write_atomically(&self.history_file(), &serde_json::to_vec(&stored)?, DEFAULT_MODE)
     }
 
-    pub(crate) fn read_manifest(&self, release: &str) -> Result<Manifest, LoadError> {
+    pub(crate) fn read_manifest(&self, release: &str) -> Result<Arc<Manifest>, LoadError> {
         let file = self.manifest_file(release);
-        let manifest: Manifest = format::read_versioned(&file, MANIFEST_VERSION)?;
+        let version = FileVersion::from_metadata(&fs::metadata(&file)?);
+        if let Some((known, manifest)) = self.manifests.lock().get(release)
+            && *known == version
+        {
+            return Ok(Arc::clone(manifest));
+        }
+        let manifest: Arc<Manifest> = format::read_versioned(&file, MANIFEST_VERSION)?;
         let name = manifest.name();
         if name != release {
             return Err(LoadError::Damaged(format!("its content is that of a release {name}")));
         }
+        self.manifests.lock().insert(name, (version, Arc::clone(&manifest)));
         Ok(manifest)
     }
 
-    pub(crate) fn write_manifest(&self, release: &str, manifest: &Manifest) -> io::Result<()> {
-        write_atomically(&self.manifest_file(release), &serde_json::to_vec(manifest)?, DEFAULT_MODE)
+    pub(crate) fn write_manifest(&self, release: &str, manifest: &Arc<Manifest>) -> io::Result<()> {
+        let file = self.manifest_file(release);
+        write_atomically(&file, &serde_json::to_vec(manifest)?, DEFAULT_MODE)?;
+        let version = FileVersion::from_metadata(&fs::metadata(&file)?);
+        self.manifests.lock().insert(release.to_owned(), (version, Arc::clone(manifest)));
+        Ok(())
     }
 
     fn manifest_file(&self, release: &str) -> PathBuf {
@@ -145,7 +165,10 @@ impl BlobStore {
     /// How many of `size` bytes have been received; `None` if the blob is complete and intact.
     pub(crate) fn received_len(&self, sha256: &str, size: u64) -> io::Result<Option<u64>> {
         // A file that cannot be read is replaced, like a damaged one.
-        if self.has_blob(sha256, size) && self.open_blob(sha256).is_ok() {
+        if let Ok(metadata) = fs::metadata(self.blob_file(sha256))
+            && metadata.len() == size
+            && self.is_intact(sha256, FileVersion::from_metadata(&metadata))
+        {
             return Ok(None);
         }
         match fs::metadata(self.root.join(PARTS).join(sha256)) {
@@ -153,6 +176,11 @@ impl BlobStore {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Some(0)),
             Err(error) => Err(error),
         }
+    }
+
+    fn is_intact(&self, sha256: &str, version: FileVersion) -> bool {
+        let known = self.integrity.find_result(sha256, version);
+        known.unwrap_or_else(|| self.open_blob(sha256).is_ok())
     }
 
     /// Receives a chunk of the blob with this hash and `size`. One call at a time per blob.
@@ -168,28 +196,36 @@ impl BlobStore {
             return Ok(UploadStatus::WrongOffset(len));
         }
         let part = self.root.join(PARTS).join(sha256);
-        let mut file = OpenOptions::new().append(true).create(true).open(&part)?;
+        let mut file = OpenOptions::new().read(true).append(true).create(true).open(&part)?;
         file.write_all(chunk)?;
-        let len = file.metadata()?.len();
+        let len = len + chunk.len() as u64;
         if len < size {
             return Ok(UploadStatus::Partial(len));
         }
-        if len > size || hash_file(&File::open(&part)?)? != sha256 {
+        if len > size || hash_file(&file)? != sha256 {
             fs::remove_file(&part)?;
             return Ok(UploadStatus::HashMismatch);
         }
         file.sync_all()?;
-        let blob = self.blob_file(sha256);
-        fs::rename(&part, &blob)?;
-        sync_parent_dir(&blob)?;
+        fs::rename(&part, self.blob_file(sha256))?;
         self.integrity.record(sha256, FileVersion::from_metadata(&file.metadata()?), true);
         Ok(UploadStatus::Complete)
+    }
+
+    /// Makes all complete blobs survive a power failure. Doing so for each would double the cost of
+    /// an upload.
+    pub(crate) fn sync_blobs(&self) -> io::Result<()> {
+        sync_parent_dir(&self.blob_file("any"))
     }
 
     /// Removes the manifests that are not in `releases` and the blobs that are not in `blobs`.
     /// Failed removals are retried next time. If `blobs` is `None`, the needed blobs are unknown,
     /// so all are kept.
-    pub(crate) fn remove_unused(&self, releases: &BTreeSet<&str>, blobs: Option<&BTreeSet<&str>>) {
+    pub(crate) fn remove_unused(
+        &self,
+        releases: &BTreeSet<&str>,
+        blobs: Option<&HashMap<String, u64>>,
+    ) {
         let prune = |dir: &str, is_needed: &dyn Fn(&str) -> bool| {
             for entry in fs::read_dir(self.root.join(dir)).into_iter().flatten().flatten() {
                 let is_needed = entry.file_name().to_str().is_some_and(is_needed);
@@ -201,10 +237,11 @@ impl BlobStore {
         prune(MANIFESTS, &|name| {
             name.strip_suffix(".json").is_some_and(|name| releases.contains(name))
         });
+        self.manifests.lock().retain(|release, _| releases.contains(release.as_str()));
         let Some(blobs) = blobs else { return };
-        prune(BLOBS, &|name| blobs.contains(name));
-        prune(PARTS, &|name| blobs.contains(name));
-        self.integrity.retain(blobs);
+        prune(BLOBS, &|name| blobs.contains_key(name));
+        prune(PARTS, &|name| blobs.contains_key(name));
+        self.integrity.retain(|sha256| blobs.contains_key(sha256));
     }
 }
 
@@ -242,7 +279,7 @@ mod tests {
         let empty = hex::encode(&Sha256::digest(b""));
         assert_eq!(shelf.append_chunk(&empty, 0, 0, b"").unwrap(), UploadStatus::Complete);
 
-        shelf.remove_unused(&BTreeSet::new(), Some(&[empty.as_str()].into()));
+        shelf.remove_unused(&BTreeSet::new(), Some(&[(empty.clone(), 0)].into()));
         assert_eq!(shelf.received_len(&name, 5).unwrap(), Some(0));
         assert_eq!(shelf.received_len(&empty, 0).unwrap(), None);
     }

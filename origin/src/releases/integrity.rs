@@ -4,7 +4,7 @@
 //! # Invariants
 //! - Each version of a file is hashed once.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Seek};
 
@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 use crate::version::FileVersion;
 
 /// Bytes per read when hashing a file.
-const CHUNK_SIZE: usize = 256 << 10;
+const CHUNK_SIZE: usize = 32 << 10;
 
 /// Verification results since startup, by the expected hash.
 #[derive(Debug, Default)]
@@ -34,8 +34,7 @@ impl IntegrityCache {
     /// Whether the content of `file` has this hash. Blocks.
     pub(crate) fn check(&self, sha256: &str, file: &File) -> io::Result<bool> {
         let version = FileVersion::from_metadata(&file.metadata()?);
-        let cached = self.lock().get(sha256).copied();
-        if let Some((_, is_intact)) = cached.filter(|(hashed, _)| *hashed == version) {
+        if let Some(is_intact) = self.find_result(sha256, version) {
             return Ok(is_intact);
         }
         let is_intact = hash_file(file)? == sha256;
@@ -43,14 +42,20 @@ impl IntegrityCache {
         Ok(is_intact)
     }
 
+    /// Whether this `version` of the file is intact, if it was hashed.
+    pub(crate) fn find_result(&self, sha256: &str, version: FileVersion) -> Option<bool> {
+        let (hashed, is_intact) = self.lock().get(sha256).copied()?;
+        (hashed == version).then_some(is_intact)
+    }
+
     /// Records the result for a `version` of the file.
     pub(crate) fn record(&self, sha256: &str, version: FileVersion, is_intact: bool) {
         self.lock().insert(sha256.to_owned(), (version, is_intact));
     }
 
-    /// Drops the results for blobs that are not in `blobs`.
-    pub(crate) fn retain(&self, blobs: &BTreeSet<&str>) {
-        self.lock().retain(|sha256, _| blobs.contains(sha256.as_str()));
+    /// Drops the results for blobs that are no longer needed.
+    pub(crate) fn retain(&self, is_needed: impl Fn(&str) -> bool) {
+        self.lock().retain(|sha256, _| is_needed(sha256));
     }
 }
 

@@ -8,7 +8,7 @@
 //!   cluster's directory is rejected, because its token allows purging and publishing.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self, File, FileType};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
@@ -56,6 +56,7 @@ impl SiteDir {
         };
         let mut result = Self::default();
         let real_root = root.canonicalize().map_err(|error| unreadable(root, &error))?;
+        let mut chunk = vec![0; CHUNK_SIZE];
         let mut dirs = vec![(root.to_owned(), String::from("/"), 0)];
         while let Some((dir, prefix, links)) = dirs.pop() {
             if is_cluster_dir(&dir) {
@@ -74,17 +75,22 @@ impl SiteDir {
                     continue;
                 };
                 let is_link = entry.file_type().is_ok_and(|kind| kind.is_symlink());
+                let kind = if is_link {
+                    fs::metadata(&path).map(|target| target.file_type())
+                } else {
+                    entry.file_type()
+                };
                 if is_hidden(name.as_bytes()) {
                     result.skipped.push(format!("{prefix}{name}: may contain secrets"));
                 } else if is_link && let Some(reason) = check_link(&real_root, &path, links) {
                     result.skipped.push(format!("{prefix}{name}: {reason}"));
-                } else if path.is_dir() {
+                } else if kind.as_ref().is_ok_and(FileType::is_dir) {
                     dirs.push((path, format!("{prefix}{name}/"), links + usize::from(is_link)));
                 } else if has_php_name(name) {
                     result.skipped.push(format!("{prefix}{name}: is PHP source code"));
-                } else if fs::metadata(&path).is_ok_and(|file| file.is_file()) {
-                    let loaded =
-                        read_content(&path, name).map_err(|error| unreadable(&path, &error))?;
+                } else if kind.as_ref().is_ok_and(FileType::is_file) {
+                    let loaded = read_content(&path, name, &mut chunk)
+                        .map_err(|error| unreadable(&path, &error))?;
                     let (content, size) = match loaded {
                         Ok(loaded) => loaded,
                         Err(reason) => {
@@ -145,8 +151,12 @@ fn is_cluster_dir(dir: &Path) -> bool {
     has("token") && (has("up.lock") || has("cluster.json"))
 }
 
-/// The content of a file and its size, or the reason to skip it.
-fn read_content(path: &Path, name: &str) -> io::Result<Result<(Content, u64), &'static str>> {
+/// The content of a file and its size, or the reason to skip it. `chunk` is a buffer for reads.
+fn read_content(
+    path: &Path,
+    name: &str,
+    chunk: &mut [u8],
+) -> io::Result<Result<(Content, u64), &'static str>> {
     let mut file = File::open(path)?;
     let size = file.metadata()?.len();
     if may_have_references(name) && size <= MAX_TEXT_SIZE {
@@ -165,9 +175,8 @@ fn read_content(path: &Path, name: &str) -> io::Result<Result<(Content, u64), &'
     }
     let mut digest = Sha256::new();
     let mut size = 0;
-    let mut chunk = vec![0; CHUNK_SIZE];
     loop {
-        let len = file.read(&mut chunk)?;
+        let len = file.read(chunk)?;
         if len == 0 {
             return Ok(Ok((Content::Opaque(Digest::from(digest.finalize())), size)));
         }
