@@ -179,9 +179,13 @@ fn check_seed(context: &Context, order: &SeedOrder, total: u64) -> Result<(), Ap
 /// `GET /v1/seeds/{id}`.
 pub(super) async fn get_seed(context: &Context, id: &str) -> Result<ApiResponse, ApiError> {
     let existing = find_seed(context, id).await?.ok_or_else(|| unknown_seed_error(id))?;
+    seeding::sync_scheduler(context);
+    // Clients poll this, and the record of a running seed has all its URLs.
+    if let Some(view) = context.scheduler().view(id) {
+        return Ok(json(StatusCode::OK, &view));
+    }
     let record = SeedRecord::from_revision(&existing)
         .ok_or_else(|| store_error(OperationError::Unreadable))?;
-    seeding::sync_scheduler(context);
     Ok(json(StatusCode::OK, &build_view(context, id, record)))
 }
 

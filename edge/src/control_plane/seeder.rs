@@ -6,7 +6,7 @@
 
 use std::future::pending;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use meridian_config::edge::seeding::Seeding;
 use meridian_control_node::backoff::Backoff;
@@ -30,12 +30,18 @@ use crate::control_plane::replica_rotation::ReplicaRing;
 /// Backoff before trying the next replica.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(1));
 
+/// A fetch may start this much before its turn. Starting several at once wakes each thread only once.
+const MAX_HEAD_START: Duration = Duration::from_millis(20);
+
+/// After fetches that took longer, the replica may be about to close the idle connection.
+const MAX_IDLE: Duration = Duration::from_secs(1);
+
 pub(crate) struct Seeder {
     edge: Arc<Edge>,
     /// Notified when there are tasks.
     wake: Notify,
     max_concurrent: usize,
-    /// Min interval between the starts of two fetches.
+    /// The average interval between the starts of two fetches.
     interval: Duration,
 }
 
@@ -80,12 +86,11 @@ impl Seeder {
     ) -> Result<(), ReplicaError> {
         let path = format!("/v1/edge/{}/seeds", identity.id);
         let mut report = SeedReport::default();
+        let mut connection = ReplicaConnection::open(replica).await?;
+        let mut next_turn = self.edge.clock.mono();
         loop {
             let json = serde_json::to_vec(&report)
                 .map_err(|error| ReplicaError::InvalidResponse(error.to_string()))?;
-            // A new connection each time: replicas close idle ones, and the fetches may take
-            // longer.
-            let mut connection = ReplicaConnection::open(replica).await?;
             let (status, body) = connection.post(&path, &identity.secret, json.into()).await?;
             if !status.is_success() {
                 return Err(ReplicaError::Rejected { status, body: body_excerpt(&body) });
@@ -95,21 +100,27 @@ impl Seeder {
             if work.tasks.is_empty() {
                 return Ok(());
             }
-            report.results = self.fetch_all(work.tasks).await;
+            let started_at = self.edge.clock.mono();
+            next_turn = next_turn.max(started_at);
+            report.results = self.fetch_all(work.tasks, &mut next_turn).await;
+            if self.edge.clock.mono().saturating_duration_since(started_at) > MAX_IDLE {
+                connection = ReplicaConnection::open(replica).await?;
+            }
         }
     }
 
-    /// Fetches all of `tasks`, several at a time.
-    async fn fetch_all(&self, tasks: Vec<SeedTask>) -> Vec<SeedResult> {
+    /// Fetches all of `tasks`, several at a time. `next_turn` is when the rate allows the next one.
+    async fn fetch_all(&self, tasks: Vec<SeedTask>, next_turn: &mut Instant) -> Vec<SeedResult> {
         let mut results = Vec::with_capacity(tasks.len());
         let mut running = JoinSet::new();
-        let mut next = self.edge.clock.mono();
         for task in tasks {
             if running.len() >= self.max_concurrent {
                 results.extend(running.join_next().await.and_then(Result::ok));
             }
-            sleep_until(next.into()).await;
-            next += self.interval;
+            if *next_turn > self.edge.clock.mono() + MAX_HEAD_START {
+                sleep_until((*next_turn).into()).await;
+            }
+            *next_turn += self.interval;
             let edge = Arc::clone(&self.edge);
             running.spawn(async move {
                 let seed = task.seed.clone();

@@ -57,6 +57,9 @@ pub(crate) const ACCEPT_ENCODINGS: [&str; 4] = ["identity", "gzip", "gzip, br", 
 /// How long to wait for another request's fetch, or for the body of a last-resort copy.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Hashing this many bytes takes about as long as waking another thread.
+const MAX_INLINE_HASH: u64 = 32 << 10;
+
 const PIN_FAILED: &str = "no memory left to pin it: see seeding.pinned";
 
 /// Delay between two cache lookups.
@@ -128,14 +131,15 @@ pub async fn prefetch_url(core: &Arc<Core>, task: &SeedTask) -> SeedOutcome {
     transient_failure("the fetch did not succeed")
 }
 
-/// Hashes a body on a thread that serves no clients.
+/// Hashes a body, and a large one on a thread that serves no clients.
 pub(crate) async fn hash_body(body: StoredBody) -> Result<Digest, tokio::task::JoinError> {
+    let is_small = body.len() <= MAX_INLINE_HASH;
     let hash = move || {
         let mut hasher = sha2::Sha256::new();
         body.load().iter().flat_map(|chunks| chunks.iter()).for_each(|chunk| hasher.update(chunk));
         Digest(hasher.finalize().into())
     };
-    sys::blocking(hash).await
+    if is_small { Ok(hash()) } else { sys::blocking(hash).await }
 }
 
 /// Fetches one URL.
