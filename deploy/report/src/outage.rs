@@ -1,6 +1,6 @@
 //! What all edges would serve if the origins failed now, for the console and `meridian outage`.
 //!
-//! - `survey` queries the edges, owners and shields · [`report`] adds up the verdicts · [`advice`]
+//! - [`survey`] queries the edges, owners and shields · [`report`] adds up the verdicts · [`advice`]
 //!   describes the failures and their fixes · `steering` assigns URLs to the edges of a region
 //! - [`tiers`] combines the verdicts of the edges that one request passes · [`hosts`] finds those
 //!   that nobody visits
@@ -15,7 +15,7 @@ pub mod advice;
 pub mod hosts;
 pub mod report;
 pub(crate) mod steering;
-mod survey;
+pub mod survey;
 #[cfg(test)]
 mod tests;
 pub mod tiers;
@@ -87,6 +87,8 @@ pub struct Options {
     pub sitemap: Option<String>,
     /// Whether to fill [`Report::urls`].
     pub lists_urls: bool,
+    /// Whether to leave [`PageSummary::list`] empty.
+    pub omits_pages: bool,
     /// The control plane's view of the edges. One that is not listed is assumed to get clients.
     pub registry: Vec<EdgeView>,
 }

@@ -12,10 +12,10 @@ pub(crate) mod stages;
 mod text;
 mod urls;
 
-use meridian_config::units::HumanDuration;
 use meridian_control_wire::{EdgeView, Edges};
-use meridian_report::outage::report::build_report;
-use meridian_report::outage::{Options, RegionRow, Report, UrlList};
+use meridian_report::outage::report::summarize_findings;
+use meridian_report::outage::survey::survey_edges;
+use meridian_report::outage::{Options, RegionRow, Report};
 use tokio::time::timeout;
 
 use crate::cli::outage::OutageArgs;
@@ -82,29 +82,30 @@ async fn fetch_report(
         Some(target) if deployment.edges.len() > 1 => fetch_registry(target).await,
         _ => Vec::new(),
     };
-    let list = urls::read_urls(args).await?;
-    let build_options = |after: Option<HumanDuration>, lists_urls| Options {
+    let mut options = Options {
         site: source.site.as_ref().map(ToString::to_string),
-        urls: list.as_ref().map(|list| UrlList { urls: list.urls.clone(), ..*list }),
+        urls: urls::read_urls(args).await?,
         headers: args.headers.clone(),
-        after_seconds: after.map_or(0, |after| after.get().as_secs()),
+        after_seconds: args.after.map_or(0, |after| after.get().as_secs()),
         flags: format_flags(deployment.target.as_ref(), source),
         can_seed: deployment.target.is_some(),
         sitemap: args.sitemap.clone(),
-        lists_urls,
-        registry: registry.clone(),
+        lists_urls: source.target.json,
+        omits_pages: !source.target.json,
+        registry,
     };
-    let report =
-        build_report(&deployment.edges, build_options(args.after, source.target.json)).await;
+    let findings = survey_edges(&deployment.edges, &options).await;
+    let report = summarize_findings(&findings, &options);
     let is_shown = args.report.is_some() || args.after.is_none() && !source.target.json;
     if !is_shown || report.share.is_none() {
         return Ok((report, Forecast::default()));
     }
-    // Do not wait for the same edges again.
-    let mut edges = deployment.edges.clone();
-    edges.retain(|edge| report.unreachable.iter().all(|failed| failed.edge != edge.name));
-    let fetch_stage = async |time| build_report(&edges, build_options(Some(time), false)).await;
-    Ok((report, Forecast::fetch(fetch_stage).await))
+    options.lists_urls = false;
+    let forecast = Forecast::build(|time| {
+        options.after_seconds = time.get().as_secs();
+        summarize_findings(&findings, &options)
+    });
+    Ok((report, forecast))
 }
 
 /// How to get the first advised rule into its site, and how to get rules for later outages.

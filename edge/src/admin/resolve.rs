@@ -261,6 +261,9 @@ fn may_be_on_disk(disk: &Disk, site: &Site, key: &str) -> bool {
     site.may_use_disk() && disk.may_contain(key)
 }
 
+/// Most keys fit into this many bytes.
+const TYPICAL_KEY_SIZE: usize = 256;
+
 /// The cache key of the request and its variants. A path names no scheme, and perhaps no host: for it,
 /// this picks the first that has a cached response.
 fn find_key_and_variants(
@@ -275,7 +278,7 @@ fn find_key_and_variants(
     let other_scheme = if scheme == "https" { "http" } else { "https" };
     let destination = &Destination::resolve(target);
     let lookup = |scheme: &str, host: Option<&str>| {
-        let mut key = String::new();
+        let mut key = String::with_capacity(TYPICAL_KEY_SIZE);
         let public_url = Some(&PublicUrl::from_headers(headers, scheme));
         let input = KeyInput::for_host(scheme, host, destination, headers)
             .with_parts(public_url, function_key.as_deref());
@@ -288,12 +291,18 @@ fn find_key_and_variants(
     let addresses = edge.authorities.iter().filter(|_| authority.is_none());
     let candidates = [(scheme, authority)].into_iter().chain(for_path);
     let candidates = candidates.chain(addresses.map(|own| (scheme, Some(own.as_str()))));
-    let found = || candidates.clone().map(|(scheme, host)| lookup(scheme, host));
+    let mut keys = Vec::new();
+    for (scheme, host) in candidates {
+        let (key, variants) = lookup(scheme, host);
+        if !variants.is_empty() {
+            return (key, variants);
+        }
+        keys.push(key);
+    }
     let is_on_disk =
-        |key: &str| edge.disk.as_ref().is_some_and(|disk| may_be_on_disk(disk, site, key));
-    let in_memory = found().find(|(_, variants)| !variants.is_empty());
-    let on_disk = || found().find(|(key, _)| is_on_disk(key));
-    in_memory.or_else(on_disk).unwrap_or_else(|| lookup(scheme, authority))
+        |key: &String| edge.disk.as_ref().is_some_and(|disk| may_be_on_disk(disk, site, key));
+    let position = keys.iter().position(is_on_disk).unwrap_or(0);
+    (keys.swap_remove(position), Vec::new())
 }
 
 /// The shields that are tried before the origins.

@@ -1,8 +1,10 @@
 //! Adds up verdicts by region and by reason.
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use foldhash::{HashMap, HashSet};
 use meridian_control_wire::Intent;
 use meridian_control_wire::outage::{Fix, Part, Reason, Verdict};
 
@@ -58,23 +60,33 @@ struct Cause<'v> {
 struct Group<'v> {
     regions: BTreeSet<&'v str>,
     /// Failing requests by URL.
-    urls: BTreeMap<String, u64>,
+    urls: HashMap<Cow<'v, str>, u64>,
     page_requests: u64,
     /// One of its URLs also gets requests such as POST.
     has_writes: bool,
+}
+
+/// Why and where a page does not survive.
+#[derive(Debug, Default)]
+struct PageLoss<'v> {
+    /// `None`: it survives everywhere.
+    reason: Option<Reason>,
+    regions: Vec<&'v str>,
 }
 
 /// The sums over all edges.
 #[derive(Debug, Default)]
 struct Totals<'v> {
     views: PageViews<'v>,
+    /// Set if the report lists each URL.
+    rows: Option<Vec<UrlRow>>,
     requests: BTreeMap<&'v str, Counts>,
     page_requests: BTreeMap<&'v str, Counts>,
-    pages: BTreeMap<&'v str, PageRow>,
+    pages: HashMap<&'v str, PageLoss<'v>>,
     groups: BTreeMap<Cause<'v>, Group<'v>>,
     /// By site.
     needs: BTreeMap<Option<&'v str>, RuleNeeds>,
-    checked_urls: BTreeSet<String>,
+    checked_urls: HashSet<Cow<'v, str>>,
     sites_in_outage: BTreeSet<String>,
 }
 
@@ -85,12 +97,15 @@ impl<'v> Totals<'v> {
         url: &'v WeightedUrl,
         verdict: &'v Verdict,
         after: u64,
-    ) -> UrlRow {
+    ) {
         let parts = split_requests(url, verdict);
         let page = name_url(&url.url, verdict);
         let mut is_page = false;
         for part in &parts {
-            let mut name = format!("{page}{}", part.query);
+            let mut name = Cow::Borrowed(page);
+            if !part.query.is_empty() {
+                name.to_mut().push_str(&part.query);
+            }
             self.checked_urls.insert(name.clone());
             self.requests.entry(&edge.region).or_default().add_part(part, after);
             let views = self.views.count_views(&edge.region, verdict, part);
@@ -114,7 +129,7 @@ impl<'v> Totals<'v> {
             if let Some(target) =
                 verdict.location.as_ref().filter(|_| part.reason == Reason::RedirectTarget)
             {
-                name_url(target, verdict).clone_into(&mut name);
+                name = name_url(target, verdict).into();
             }
             self.needs.entry(cause.site).or_default().add_url(&name, &part.fix_detail, after);
             let group = self.groups.entry(cause).or_default();
@@ -129,45 +144,51 @@ impl<'v> Totals<'v> {
         // A page survives if some of its views do, and another URL if some of its requests do.
         let counted = parts.iter().filter(|part| !is_page || may_be_view(part));
         let main = counted.max_by_key(|part| (part.survives_after(after), part.requests));
-        let row = UrlRow {
-            url: url.url.clone(),
-            region: edge.region.clone(),
-            edge: edge.name.clone(),
-            survives: main.is_some_and(|part| part.survives_after(after)),
-            is_page,
-            reason: main.map(|part| find_reason(part, after)).unwrap_or_default(),
-        };
-        if row.is_page {
-            self.add_page(page, &row);
+        let survives = main.is_some_and(|part| part.survives_after(after));
+        let reason = main.map(|part| find_reason(part, after)).unwrap_or_default();
+        if is_page {
+            self.add_page(page, &edge.region, (!survives).then_some(&reason));
         }
-        row
+        if let Some(rows) = &mut self.rows {
+            rows.push(UrlRow {
+                url: url.url.clone(),
+                region: edge.region.clone(),
+                edge: edge.name.clone(),
+                survives,
+                is_page,
+                reason,
+            });
+        }
     }
 
-    fn add_page(&mut self, url: &'v str, row: &UrlRow) {
-        let page = self.pages.entry(url).or_insert_with(|| PageRow {
-            url: url.to_owned(),
-            survives: true,
-            is_unknown: false,
-            regions: BTreeSet::new(),
-            summary: None,
-        });
-        if row.survives {
-            return;
-        }
+    fn add_page(&mut self, url: &'v str, region: &'v str, failure: Option<&Reason>) {
+        let page = self.pages.entry(url).or_default();
+        let Some(reason) = failure else { return };
         // A certain failure replaces an unknown result.
-        if page.survives || page.is_unknown {
-            page.is_unknown = row.reason.is_unknown();
-            page.summary = Some(summarize_failure(&row.reason, None));
+        if page.reason.as_ref().is_none_or(Reason::is_unknown) {
+            page.reason = Some(reason.clone());
         }
-        page.survives = false;
-        page.regions.insert(row.region.clone());
+        page.regions.push(region);
     }
 
-    fn summarize_pages(&self) -> PageSummary {
+    fn list_pages(&self) -> Vec<PageRow> {
+        let mut pages = Vec::from_iter(&self.pages);
+        pages.sort_unstable_by_key(|(url, _)| **url);
+        let build_row = |(url, PageLoss { reason, regions }): (&&str, &PageLoss<'_>)| PageRow {
+            url: (*url).to_owned(),
+            survives: reason.is_none(),
+            is_unknown: reason.as_ref().is_some_and(Reason::is_unknown),
+            regions: regions.iter().copied().map(str::to_owned).collect(),
+            summary: reason.as_ref().map(|reason| summarize_failure(reason, None)),
+        };
+        pages.into_iter().map(build_row).collect()
+    }
+
+    fn summarize_pages(&self, options: &Options) -> PageSummary {
         PageSummary {
             checked: self.pages.len(),
-            surviving: self.pages.values().filter(|page| page.survives).count(),
-            list: self.pages.values().cloned().collect(),
+            surviving: self.pages.values().filter(|page| page.reason.is_none()).count(),
+            list: if options.omits_pages { Vec::new() } else { self.list_pages() },
             share: compute_total_share(&self.page_requests),
             regions: self
                 .page_requests
@@ -197,13 +218,13 @@ fn compute_total_share(regions: &BTreeMap<&str, Counts>) -> Option<f64> {
 
 /// Builds the outage report by querying `edges` concurrently. This causes no requests to origins.
 pub async fn build_report<A: EdgeApi>(edges: &[Edge<A>], options: Options) -> Report {
-    summarize_findings(survey_edges(edges, &options).await, &options)
+    summarize_findings(&survey_edges(edges, &options).await, &options)
 }
 
-fn summarize_findings(findings: Findings, options: &Options) -> Report {
+/// The report for an outage of `options.after_seconds`.
+pub fn summarize_findings(findings: &Findings, options: &Options) -> Report {
     let after = options.after_seconds;
-    let mut urls = Vec::new();
-    let mut totals = Totals::default();
+    let mut totals = Totals { rows: options.lists_urls.then(Vec::new), ..Totals::default() };
     if options.urls.is_none() {
         totals.views = PageViews::from_top_lists(&findings.edges);
     }
@@ -211,10 +232,10 @@ fn summarize_findings(findings: Findings, options: &Options) -> Report {
         totals.requests.entry(&edge.region).or_default();
         totals.page_requests.entry(&edge.region).or_default();
         for (url, verdict) in edge.list.urls.iter().zip(&edge.verdicts) {
-            let row = totals.add_url(edge, url, verdict, after);
-            urls.extend(options.lists_urls.then_some(row));
+            totals.add_url(edge, url, verdict, after);
         }
     }
+    let urls = totals.rows.take().unwrap_or_default();
     let regions = &totals.requests;
     let checked = count_checked(regions);
     let unknown = regions.values().map(|counts| counts.unknown).sum();
@@ -228,20 +249,21 @@ fn summarize_findings(findings: Findings, options: &Options) -> Report {
     let verdicts = findings.edges.iter().flat_map(|edge| &edge.verdicts);
     let drained = options.registry.iter().filter(|edge| edge.intent == Intent::Drained);
     let mut incomplete_pages = list_incomplete_pages(&findings.edges, after);
-    incomplete_pages
-        .retain(|page| totals.pages.get(page.url.as_str()).is_none_or(|row| row.survives));
+    incomplete_pages.retain(|page| {
+        totals.pages.get(page.url.as_str()).is_none_or(|loss| loss.reason.is_none())
+    });
     Report {
         site: options.site.clone(),
         after_seconds: after,
         edges: findings.edges.len(),
-        unreachable: findings.unreachable,
-        unchecked_shields: findings.unchecked_shields.into_iter().collect(),
-        unvisited_hosts: findings.unvisited_hosts,
+        unreachable: findings.unreachable.clone(),
+        unchecked_shields: findings.unchecked_shields.iter().cloned().collect(),
+        unvisited_hosts: findings.unvisited_hosts.clone(),
         checked_urls: totals.checked_urls.len(),
         drained_edges: drained.map(|edge| edge.name.to_string()).collect(),
         coverage: compute_share(checked, requests.max(checked)), // top lists are sampled
         share: compute_total_share(regions),
-        pages: totals.summarize_pages(),
+        pages: totals.summarize_pages(options),
         sites_in_outage: totals.sites_in_outage.clone(),
         varies_by: verdicts.flat_map(|verdict| verdict.varies_by.clone()).collect(),
         unknown: compute_share(unknown, checked),
@@ -306,10 +328,11 @@ fn explain_asset(verdict: &Verdict, seconds: u64) -> Reason {
 }
 
 /// The URLs of these groups, the heaviest first.
-fn rank_urls<'g>(groups: impl Iterator<Item = &'g BTreeMap<String, u64>>) -> Vec<&'g str> {
-    let mut weighted = Vec::from_iter(groups.flatten());
-    weighted.sort_by_key(|(_, requests)| Reverse(**requests));
-    weighted.into_iter().map(|(url, _)| url.as_str()).collect()
+fn rank_urls<'g>(groups: impl Iterator<Item = &'g Group<'g>>) -> Vec<&'g str> {
+    let urls = groups.flat_map(|group| &group.urls);
+    let mut weighted = Vec::from_iter(urls.map(|(url, requests)| (Reverse(*requests), &**url)));
+    weighted.sort_unstable();
+    weighted.into_iter().map(|(_, url)| url).collect()
 }
 
 fn build_region(name: &str, counts: &Counts) -> RegionRow {
@@ -332,7 +355,7 @@ fn build_failure(
 ) -> Failure {
     let share = compute_share(group.urls.values().sum(), count_checked(&totals.requests));
     let is_in_outage = cause.site.is_some_and(|site| totals.sites_in_outage.contains(site));
-    let urls = rank_urls([&group.urls].into_iter());
+    let urls = rank_urls([group].into_iter());
     let mut summary = summarize_failure(&cause.reason, cause.fix);
     if cause.needs_origin {
         summary += if is_in_outage { " That needs the origin." } else { " Then check again." };
@@ -357,7 +380,7 @@ fn build_failure(
             let alike = totals.groups.iter().filter(|(other, _)| {
                 other.site == cause.site && other.fix == cause.fix && !other.needs_origin
             });
-            advice = build_rule(&rank_urls(alike.map(|(_, group)| &group.urls)), needs);
+            advice = build_rule(&rank_urls(alike.map(|(_, group)| group)), needs);
         }
         summary.extend(needs.describe_limits(&urls, is_urgent));
     }
@@ -389,7 +412,7 @@ fn list_incomplete_pages(edges: &[EdgeFindings], seconds: u64) -> Vec<Incomplete
         let failing = assets.filter(|asset| asset.by_query || !asset.survives_after(seconds));
         let reasons: BTreeMap<&String, Reason> =
             failing.map(|asset| (&asset.url, explain_asset(asset, seconds))).collect();
-        for page in &edge.pages {
+        for page in edge.pages.iter().filter(|page| page.survives_after(seconds)) {
             for (asset, reason) in page.assets.iter().filter_map(|url| reasons.get_key_value(url)) {
                 let url = name_url(&page.url, page);
                 let row = pages.entry(url).or_insert_with(|| IncompletePage {

@@ -32,9 +32,9 @@ const MAX_QUERY_BYTES: usize = 256 << 10;
 /// What edges have answered to one kind of query, by edge and URL.
 type KnownVerdicts = BTreeMap<(String, String), Verdict>;
 
-/// The results from all edges.
+/// The results from all edges. They serve for an outage of any length.
 #[derive(Debug, Default)]
-pub(super) struct Findings {
+pub struct Findings {
     pub(super) edges: Vec<EdgeFindings>,
     pub(super) unreachable: Vec<Unreachable>,
     pub(super) unchecked_shields: BTreeSet<String>,
@@ -63,7 +63,8 @@ struct Survey<'e, A> {
     unchecked_shields: BTreeSet<String>,
 }
 
-pub(super) async fn survey_edges<A: EdgeApi>(edges: &[Edge<A>], options: &Options) -> Findings {
+/// Queries `edges` concurrently. This causes no requests to origins.
+pub async fn survey_edges<A: EdgeApi>(edges: &[Edge<A>], options: &Options) -> Findings {
     let mut survey = Survey { edges, errors: BTreeMap::new(), unchecked_shields: BTreeSet::new() };
     let site = options.site.clone();
     let headers = options.headers.clone();
@@ -95,7 +96,7 @@ pub(super) async fn survey_edges<A: EdgeApi>(edges: &[Edge<A>], options: &Option
     }
     survey.follow_requests(&mut verdicts, &query, steering).await;
     survey.follow_redirects(&mut verdicts, &query, steering).await;
-    let urls = verdicts.iter().map(|all| list_pages(all, options.after_seconds)).collect();
+    let urls = verdicts.iter().map(|all| list_pages(all)).collect();
     let with_assets = OutageQuery { assets: true, ..query.clone() };
     let mut pages = survey.query_edges(urls, &with_assets).await;
     survey.follow_requests(&mut pages, &with_assets, steering).await;
@@ -178,8 +179,11 @@ impl<A: EdgeApi> Survey<'_, A> {
         steering: &Steering<'_>,
     ) {
         let mut known = KnownVerdicts::new();
-        for (edge, own) in self.edges.iter().zip(&*verdicts) {
-            known.extend(own.iter().map(|it| ((edge.name.clone(), it.url.clone()), it.clone())));
+        if verdicts.iter().flatten().any(names_other_edges) {
+            for (edge, own) in self.edges.iter().zip(&*verdicts) {
+                known
+                    .extend(own.iter().map(|it| ((edge.name.clone(), it.url.clone()), it.clone())));
+            }
         }
         self.steer_requests(verdicts, &mut known, query, steering).await;
 
@@ -192,7 +196,7 @@ impl<A: EdgeApi> Survey<'_, A> {
 
         // Only now is it known which requests would search the siblings.
         let mut siblings = BTreeSet::new();
-        for verdict in verdicts.iter().flatten() {
+        for verdict in verdicts.iter().flatten().filter(|it| names_other_edges(it)) {
             combine_verdicts(verdict, &mut |name| {
                 let id = (name.to_owned(), verdict.url.clone());
                 let found = known.get(&id).cloned();
@@ -202,7 +206,7 @@ impl<A: EdgeApi> Survey<'_, A> {
         }
         self.fetch_missing(&mut known, siblings, query).await;
 
-        for verdict in verdicts.iter_mut().flatten() {
+        for verdict in verdicts.iter_mut().flatten().filter(|it| names_other_edges(it)) {
             let mut find = |name: &str| known.get(&(name.to_owned(), verdict.url.clone())).cloned();
             *verdict = combine_verdicts(verdict, &mut find);
         }
@@ -306,6 +310,10 @@ impl<A: EdgeApi> Survey<'_, A> {
             known.extend(verdicts.into_iter().map(|it| ((edge.name.clone(), it.url.clone()), it)));
         }
     }
+}
+
+fn names_other_edges(verdict: &Verdict) -> bool {
+    verdict.owner.is_some() || verdict.shield.is_some() || !verdict.sharing.siblings.is_empty()
 }
 
 /// An edge that has not fetched a URL would advise a seed, of which another knows that it fails.
@@ -421,8 +429,7 @@ fn read_top_list(traffic: &EdgeTraffic) -> UrlList {
     UrlList { urls: urls.collect(), requests: traffic.totals.requests }
 }
 
-fn list_pages(verdicts: &[Verdict], after_seconds: u64) -> Vec<String> {
-    let pages =
-        verdicts.iter().filter(|entry| entry.is_page && entry.survives_after(after_seconds));
+fn list_pages(verdicts: &[Verdict]) -> Vec<String> {
+    let pages = verdicts.iter().filter(|entry| entry.is_page && entry.survives_after(0));
     pages.take(MAX_PAGES).map(|page| page.url.clone()).collect()
 }

@@ -6,7 +6,8 @@ use meridian_control_wire::traffic::{TopList, TopRow, Totals};
 use serde_json::json;
 
 use super::advice::{RuleNeeds, build_rule, format_seed};
-use super::report::build_report;
+use super::report::{build_report, summarize_findings};
+use super::survey::survey_edges;
 use super::*;
 use crate::edges::Edge;
 
@@ -216,6 +217,24 @@ async fn a_page_whose_requests_all_fail_is_not_incomplete() {
     assert_eq!((report.pages.surviving, incomplete), (1, vec!["/served"]));
     let listed = report.pages.list.iter().map(|page| (page.url.as_str(), page.survives));
     assert_eq!(Vec::from_iter(listed), [("/failing", false), ("/served", true)]);
+}
+
+#[tokio::test]
+async fn one_survey_serves_for_every_length_of_an_outage() {
+    let edges = [build_edge("fra", &["/short", "/long"], |url| {
+        let assets = vec!["/app.js".to_owned()];
+        Some(match url {
+            "/short" => Verdict { is_page: true, assets, ..survive_for(60) },
+            "/long" => Verdict { is_page: true, assets, ..survive_for(6_000) },
+            _ => survive_for(30),
+        })
+    })];
+    let at = |after_seconds| Options { after_seconds, ..Options::default() };
+    let findings = survey_edges(&edges, &at(600)).await;
+    for (seconds, incomplete) in [(0, &[][..]), (45, &["/long", "/short"]), (600, &["/long"])] {
+        let pages = summarize_findings(&findings, &at(seconds)).incomplete_pages;
+        assert_eq!(Vec::from_iter(pages.iter().map(|page| &page.url)), incomplete, "{seconds} s");
+    }
 }
 
 #[test]

@@ -8,7 +8,6 @@ use meridian_control_wire::outage::Reason;
 use meridian_report::outage::{RegionRow, Report};
 
 use crate::commands::outage::stages::STAGES;
-use crate::output::print_notice;
 
 /// Selects the shares of pages, or those of all URLs.
 pub(super) type SelectRegions = fn(&Report) -> &[RegionRow];
@@ -18,15 +17,10 @@ pub(super) type SelectRegions = fn(&Report) -> &[RegionRow];
 pub(super) struct Forecast(Vec<(HumanDuration, Report)>);
 
 impl Forecast {
-    /// Empty if an edge did not respond.
-    pub(super) async fn fetch(fetch_report: impl AsyncFn(HumanDuration) -> Report) -> Self {
+    pub(super) fn build(mut summarize: impl FnMut(HumanDuration) -> Report) -> Self {
         let mut reports = Vec::new();
         for time in STAGES.into_iter().rev() {
-            let report = fetch_report(time).await;
-            if !report.unreachable.is_empty() {
-                print_notice("warning: an edge stopped responding: later times were not checked");
-                return Self::default();
-            }
+            let report = summarize(time);
             let is_last = !has_losses(&report, &report.regions);
             reports.insert(0, (time, report));
             if is_last {

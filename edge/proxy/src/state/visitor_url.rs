@@ -106,10 +106,13 @@ impl Edge {
 }
 
 fn is_origin_address(site: &Site, authority: &str) -> bool {
+    if !is_address(authority) {
+        return false;
+    }
     let spellings = [
         authority.replace("localhost:", "127.0.0.1:"),
         authority.replace("127.0.0.1:", "localhost:"),
     ];
     let is_origin = |name: &String| site.origins.iter().any(|origin| is_origin_host(origin, name));
-    is_address(authority) && spellings.iter().any(is_origin)
+    spellings.iter().any(is_origin)
 }
