@@ -1,13 +1,33 @@
 //! Times in logs, as seconds since 1970.
 
 use std::ops::Range;
+use std::sync::LazyLock;
 
-use chrono::format::{Parsed, StrftimeItems, parse};
-use chrono::{Datelike, NaiveDate, NaiveTime};
+use chrono::Datelike;
+use chrono::format::{Item, Parsed, StrftimeItems, parse_and_remainder};
 
 /// `01/02/2024` is missing, because it is ambiguous.
-const DATE_FORMATS: [&str; 7] =
-    ["%d/%b/%Y", "%Y-%m-%d", "%Y/%m/%d", "%Y.%m.%d", "%d.%m.%Y", "%d %b %Y", "%d-%b-%Y"];
+static DATE_FORMATS: LazyLock<[Format; 7]> = LazyLock::new(|| {
+    ["%d/%b/%Y", "%Y-%m-%d", "%Y/%m/%d", "%Y.%m.%d", "%d.%m.%Y", "%d %b %Y", "%d-%b-%Y"]
+        .map(compile_format)
+});
+static CLOCK_FORMATS: LazyLock<[Format; 2]> =
+    LazyLock::new(|| ["%H:%M:%S%.f", "%H:%M"].map(compile_format));
+static ZONE_FORMAT: LazyLock<Format> = LazyLock::new(|| compile_format("%#z"));
+
+/// Compiled once, since that takes longer than to apply it.
+type Format = Vec<Item<'static>>;
+
+fn compile_format(format: &'static str) -> Format {
+    StrftimeItems::new(format).collect()
+}
+
+/// The start of `text` in this format, and the rest.
+fn parse_start<'t>(text: &'t str, format: &Format) -> Option<(Parsed, &'t str)> {
+    let mut parsed = Parsed::new();
+    let rest = parse_and_remainder(&mut parsed, text, format.iter()).ok()?;
+    Some((parsed, rest))
+}
 
 /// The largest timestamp that is read as seconds (the year 5138). Larger numbers are milliseconds,
 /// microseconds or nanoseconds.
@@ -60,13 +80,15 @@ pub(crate) fn are_serial_days(values: impl Iterator<Item = String>, has_seconds:
 /// `10.10.2000 13:55`. Without a zone it is UTC.
 pub(crate) fn parse_datetime(text: &str) -> Option<f64> {
     let (date, rest) = DATE_FORMATS.iter().find_map(|format| {
+        let (parsed, rest) = parse_start(text, format)?;
         // `%Y` also matches a day of two digits.
-        NaiveDate::parse_and_remainder(text, format).ok().filter(|(date, _)| date.year() > 999)
+        Some((parsed.to_naive_date().ok().filter(|date| date.year() > 999)?, rest))
     })?;
     let clock = rest.trim_start_matches([':', 'T', ',', ' ']);
-    let (time, zone) = ["%H:%M:%S%.f", "%H:%M"]
-        .iter()
-        .find_map(|format| NaiveTime::parse_and_remainder(clock, format).ok())?;
+    let (time, zone) = CLOCK_FORMATS.iter().find_map(|format| {
+        let (parsed, zone) = parse_start(clock, format)?;
+        Some((parsed.to_naive_time().ok()?, zone))
+    })?;
     let local = date.and_time(time).and_utc();
     let seconds = local.timestamp() - i64::from(parse_utc_offset(zone.trim())?);
     Some(seconds as f64 + f64::from(local.timestamp_subsec_nanos()) / 1e9)
@@ -77,9 +99,8 @@ fn parse_utc_offset(zone: &str) -> Option<i32> {
     if ["", "UTC", "GMT"].contains(&zone) {
         return Some(0);
     }
-    let mut parsed = Parsed::new();
-    parse(&mut parsed, zone, StrftimeItems::new("%#z")).ok()?;
-    parsed.offset()
+    let (parsed, rest) = parse_start(zone, &ZONE_FORMAT)?;
+    parsed.offset().filter(|_| rest.is_empty())
 }
 
 #[cfg(test)]

@@ -23,7 +23,8 @@ pub(super) const NEW_QUOTA_DIVISOR: u64 = 5;
 /// All that is known of an object, in one place: in a long log, each table is a wait for the memory.
 #[derive(Clone, Copy, Default)]
 struct Entry {
-    rank: Rank,
+    /// The floor of its queue at its last use, and the time of that.
+    last_use: (f64, u64),
     size: u64,
     /// The value of `halvings` when it was evicted.
     evicted_at: u32,
@@ -85,10 +86,15 @@ impl Meridian {
         let entry = &mut self.entries[object as usize];
         entry.uses += u8::from(u32::from(entry.uses) < MAX_USES);
         let queue = queue_for(entry.uses);
-        let score = compute_score(entry.uses.into(), entry.size, self.capacity);
-        // Non-negative floats are ordered like their bits.
-        entry.rank = ((self.floors[queue] + score).to_bits(), self.now);
+        entry.last_use = (self.floors[queue], self.now);
         queue
+    }
+
+    /// Computed only for the queues, so that a hit costs little.
+    fn compute_rank(&self, object: u32) -> Rank {
+        let Entry { last_use: (floor, time), size, uses, .. } = self.entries[object as usize];
+        // Non-negative floats are ordered like their bits.
+        ((floor + compute_score(uses.into(), size, self.capacity)).to_bits(), time)
     }
 
     fn age_count(&mut self, index: usize) {
@@ -102,9 +108,9 @@ impl Meridian {
     }
 
     fn enqueue(&mut self, queue: usize, object: u32) {
-        let Entry { rank, size, .. } = self.entries[object as usize];
+        let rank = self.compute_rank(object);
         self.queues[queue].push(Reverse((rank, object)));
-        self.used[queue] += size;
+        self.used[queue] += self.entries[object as usize].size;
     }
 
     /// Evicts the next object, or requeues it if it was used since it was queued.
@@ -114,10 +120,11 @@ impl Meridian {
         let (_, from) =
             if is_full { first(NEW) } else { first(NEW).into_iter().chain(first(POPULAR)).min() }?;
         let Reverse((queued, object)) = self.queues[from].pop()?;
+        let rank = self.compute_rank(object);
         let entry = &mut self.entries[object as usize];
         self.used[from] -= entry.size;
         let queue = queue_for(entry.uses);
-        if queue != from || entry.rank > queued {
+        if queue != from || rank > queued {
             self.enqueue(queue, object);
             return Some(());
         }
