@@ -1,5 +1,6 @@
 //! One redirect of a table.
 
+use std::borrow::Cow;
 use std::fmt::Write;
 
 use crate::site_rule::redirect::STATUSES;
@@ -29,11 +30,11 @@ impl Entry {
         }
         let invalid = |what| format!("must have a path such as /a or an http(s) URL as its {what}");
         let (_, host, path) = split_url(from).ok_or_else(|| invalid("source"))?;
-        let from = format!("{}{path}", strip_port(&host));
+        let from = [strip_port(&host), &path].concat();
         let (scheme, host, path) = split_url(to).ok_or_else(|| invalid("target"))?;
         let status = status.filter(|status| STATUSES.contains(status));
         let status = status.ok_or("must have the status 301, 302, 303, 307 or 308")?;
-        Ok(Self { from, to: format!("{scheme}{host}{path}"), status })
+        Ok(Self { from, to: [scheme, &host, &path].concat(), status })
     }
 
     /// Whether the target has a query, which takes the place of the request's.
@@ -57,7 +58,7 @@ pub(super) fn strip_port(host: &str) -> &str {
 
 /// Splits a URL into the scheme with `://`, the host and the rest, in ASCII. For a path, the first
 /// two are empty.
-fn split_url(url: &str) -> Option<(&'static str, String, String)> {
+fn split_url(url: &str) -> Option<(&'static str, String, Cow<'_, str>)> {
     if url.starts_with('/') {
         return (!url.starts_with("//")).then(|| ("", String::new(), encode_path(url)));
     }
@@ -68,18 +69,23 @@ fn split_url(url: &str) -> Option<(&'static str, String, String)> {
     let (host, port) = authority.split_at(authority.rfind(':').unwrap_or(authority.len()));
     let host = format!("{}{port}", host.parse::<Host>().ok()?).parse::<Host>().ok()?;
     let slash = if path.starts_with('/') { "" } else { "/" };
-    Some((scheme, host.to_string(), format!("{slash}{}", encode_path(path))))
+    Some((scheme, host.to_string(), [slash, &encode_path(path)].concat().into()))
 }
 
 /// Percent-encodes the same characters as browsers.
-fn encode_path(text: &str) -> String {
+fn encode_path(text: &str) -> Cow<'_, str> {
+    let is_plain =
+        |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'<' | b'>' | b'\\' | b'`');
+    if text.bytes().all(is_plain) {
+        return text.into();
+    }
     let mut encoded = String::with_capacity(text.len());
     for byte in text.bytes() {
-        if byte.is_ascii_graphic() && !b"\"<>\\`".contains(&byte) {
+        if is_plain(byte) {
             encoded.push(byte.into());
         } else {
             write!(encoded, "%{byte:02X}").expect("a string takes all text");
         }
     }
-    encoded
+    encoded.into()
 }

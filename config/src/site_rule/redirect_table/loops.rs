@@ -38,6 +38,9 @@ impl<'e> Url<'e> {
     fn parse(text: &'e str) -> Self {
         let text = text.split('#').next().unwrap_or_default();
         let (text, query) = text.split_once('?').map_or((text, None), |(a, b)| (a, Some(b)));
+        if text.starts_with('/') {
+            return Self { scheme: "", host: "", path: text, query };
+        }
         let absolute = text.split_once("://").filter(|(scheme, _)| !scheme.contains('/'));
         let (scheme, text) = absolute.unwrap_or(("", text));
         let (host, path) = text.split_at(text.find('/').unwrap_or_default());
@@ -62,7 +65,9 @@ pub(super) fn check_entries(
     let mut hosts = HashSet::from([""]);
     for (index, entry) in entries.iter().enumerate() {
         let Url { host, path, query, .. } = Url::parse(&entry.from);
-        hosts.insert(host);
+        if !host.is_empty() {
+            hosts.insert(host);
+        }
         let key = (host, normalize_path(path), query.unwrap_or_default());
         let differs = |other: &Entry| other.to != entry.to || other.status != entry.status;
         if let Some(first) = sources.indexes.insert(key, index)
@@ -117,7 +122,8 @@ impl<'e> Sources<'e> {
         let host = strip_port(url.host);
         let path = normalize_path(url.path);
         let query = url.query.unwrap_or_default();
-        let candidates = [(host, query), ("", query), (host, ""), ("", "")];
+        let mut candidates = vec![(host, query), ("", query), (host, ""), ("", "")];
+        candidates.dedup();
         let (matched, index) = candidates.into_iter().find_map(|(host, query)| {
             Some((query, *self.indexes.get(&(host, path.clone(), query))?))
         })?;

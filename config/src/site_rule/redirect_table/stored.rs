@@ -4,7 +4,7 @@
 //! - [`read_entries`] never changes. Old and new nodes get the same text, and must serve the same
 //!   redirects from it.
 
-use csv::{ReaderBuilder, Trim};
+use csv::ReaderBuilder;
 
 use crate::rows::{Row, SEPARATORS};
 use crate::site_rule::redirect_table::entry::{DEFAULT_STATUS, Entry};
@@ -42,11 +42,11 @@ fn split_rows(text: &str) -> impl Iterator<Item = Row> {
         .delimiter(separator.unwrap_or(b','))
         .has_headers(false)
         .flexible(true)
-        .trim(Trim::All)
         .from_reader(text.as_bytes());
     let records = reader.into_records().map_while(Result::ok);
     let records = records.skip(usize::from(text.trim_start_matches(' ').starts_with("sep=")));
     let unquote = |cell: &str| {
+        let cell = cell.trim();
         let inner = cell.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
         inner.map_or_else(|| cell.to_owned(), |inner| inner.replace("\"\"", "\""))
     };
