@@ -11,5 +11,6 @@ pub mod edge_name;
 pub mod head;
 pub mod limits;
 pub mod pool;
+mod read_size;
 pub mod safe_idle;
 pub mod writer;

@@ -20,7 +20,7 @@ use http::{Method, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 use memchr::memchr;
 use meridian_control_node::stream::Stream;
-use meridian_control_node::sys::{TcpStream, lock_receive_buffer, read_receive_buffer_size};
+use meridian_control_node::sys::{self, TcpStream, lock_receive_buffer, read_receive_buffer_size};
 use meridian_control_tls::handshake::HandshakeError;
 use tokio::io::{
     AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf, ReadHalf, split,
@@ -31,6 +31,7 @@ use tokio_util::task::TaskTracker;
 use crate::http1::body::BodyDecoder;
 use crate::http1::head::{build_response, parse_head};
 use crate::http1::limits::{HeadLimits, ParseError};
+use crate::http1::read_size::{MIN_READ, ReadSize};
 use crate::http1::writer::{MAX_COPY, MessageWriter, SendError, list_trailers, write_header};
 
 /// Size of the first read. A body that arrives with its head is the cheapest to handle.
@@ -43,8 +44,8 @@ const LARGE_READ_SIZE: usize = 64 << 10;
 const TYPICAL_HEAD_SIZE: usize = 768;
 /// Bytes of a request line without its target, and of the empty line.
 const REQUEST_LINE: usize = 24;
-/// The largest read.
-const MAX_READ: u64 = 128 << 10;
+/// A chunk of this size is read like a body with a length.
+const LONG_CHUNK: u64 = MIN_READ as u64;
 /// Min remaining body size for fixing the kernel's receive buffer at a small size. That prevents
 /// reuse of the connection, which is not worth it for shorter bodies.
 const MIN_BODY_TO_LOCK_BUFFER: u64 = 1 << 20;
@@ -70,6 +71,7 @@ pub struct ClientConnection<B> {
     /// Why the request could not be written. The socket reports an error only once.
     write_error: Option<io::ErrorKind>,
     buffers: BufferMode,
+    read_size: ReadSize,
     limits: HeadLimits,
     opened_at: Instant,
     /// When the last response began. The server's keep-alive timer cannot have started before it
@@ -130,6 +132,7 @@ impl<B> ClientConnection<B> {
             must_close: false,
             write_error: None,
             buffers: BufferMode::Large,
+            read_size: ReadSize::default(),
             limits,
             opened_at: now,
             answered_at: now,
@@ -172,6 +175,7 @@ impl<B> ClientConnection<B> {
         let is_complete =
             self.outgoing.is_none() && self.decoder.is_complete() && self.buffer.is_empty();
         self.buffer = BytesMut::new();
+        self.read_size = ReadSize::default();
         // Setting the receive buffer size disables the kernel's autotuning for good, so such a
         // connection is not reused.
         let has_autotuning =
@@ -220,10 +224,10 @@ impl<B> ClientConnection<B> {
             Io::ReadOnly(_) => None,
         };
         let kernel = socket.and_then(|socket| read_receive_buffer_size(socket).ok());
-        let read = if self.buffers == BufferMode::Large { MAX_READ } else { READ_SIZE as u64 };
-        let tls = if self.is_tls() { 2 * READ_SIZE as u64 } else { 0 };
+        let read = if self.buffers == BufferMode::Large { self.read_size.max() } else { READ_SIZE };
+        let tls = if self.is_tls() { 2 * READ_SIZE } else { 0 };
         // The next chunk is read before the last one is dropped.
-        kernel.map_or(MAX_READ, |size| size as u64) + 2 * read + tls
+        (kernel.unwrap_or(MIN_READ) + 2 * read + tls) as u64
     }
 
     /// Whether the connection is still open, as far as is known.
@@ -283,6 +287,7 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
             must_close,
             write_error: None,
             buffers,
+            read_size: ReadSize::default(),
             limits,
             opened_at,
             answered_at,
@@ -482,15 +487,22 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
     /// Reads available bytes into `buffer`. Returns 0 if the connection has closed.
     fn poll_fill(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         self.flush_request(context);
-        if let BodyDecoder::Length(left) | BodyDecoder::Chunk(left @ MAX_READ..) = self.decoder
+        if let BodyDecoder::Length(left) | BodyDecoder::Chunk(left @ LONG_CHUNK..) = self.decoder
             && left > READ_SIZE as u64
             && self.buffers == BufferMode::Large
         {
-            let wanted = usize::try_from(left.min(MAX_READ)).unwrap_or(READ_SIZE);
+            let now = sys::now();
+            let wanted =
+                usize::try_from(left).unwrap_or(usize::MAX).min(self.read_size.choose(now));
             if self.buffer.capacity() - self.buffer.len() < READ_SIZE {
+                if wanted <= MIN_READ && self.read_size.max() > MIN_READ {
+                    self.buffer = BytesMut::from(&self.buffer[..]); // or it would reuse a large one
+                }
                 self.buffer.reserve(wanted);
             }
-            return pin!(self.stream.read_buf(&mut self.buffer)).poll(context);
+            let read = ready!(pin!(self.stream.read_buf(&mut self.buffer)).poll(context))?;
+            self.read_size.record_read(read, now);
+            return Poll::Ready(Ok(read));
         }
         if self.buffers == BufferMode::Large && !matches!(self.decoder, BodyDecoder::Length(_)) {
             return self.poll_fill_from_stack::<LARGE_READ_SIZE>(context);
@@ -572,7 +584,6 @@ impl<B: Unpin> AsyncWrite for ClientConnection<B> {
 mod tests {
     use std::sync::atomic::{AtomicU16, Ordering};
 
-    use meridian_control_node::sys;
     use tokio::net::{TcpListener, TcpStream};
     use tokio::task::JoinSet;
 

@@ -32,6 +32,12 @@ use crate::trailers::{PackedTrailersBody, wants_packed};
 /// costs it two allocations per request.
 const HYPER_DEFAULT_MAX_HEADERS: usize = 100;
 
+/// The max size of hyper's buffers. A slow download keeps that much in memory.
+const BUFFER_SIZE: usize = 64 << 10;
+/// The same if a request may have a body. hyper's reads grow to it only while each fills its buffer,
+/// and a fast upload then takes far fewer system calls.
+const UPLOAD_BUFFER_SIZE: usize = 512 << 10;
+
 /// Serves the connection to its end, or returns its socket if it is to be parked.
 pub(super) async fn serve<S: Transport + Send + 'static, H: Handler>(
     mut socket: Box<Http1Socket<S, H>>,
@@ -90,9 +96,12 @@ async fn lend_to_hyper<S: Transport + Send + 'static, H: Handler>(
     limits: &Limits,
 ) -> io::Result<Option<Box<Http1Socket<S, H>>>> {
     let service = HyperService { handler: handler.clone(), connection: Arc::clone(connection) };
+    let buffer_size = if socket.has_buffered_get() { BUFFER_SIZE } else { UPLOAD_BUFFER_SIZE };
     // Boxed, so that idle connections need no memory for it.
     let mut serving = Box::new(
-        configure_hyper(limits).serve_connection(TokioIo::new(socket), service).with_upgrades(),
+        configure_hyper(limits, buffer_size)
+            .serve_connection(TokioIo::new(socket), service)
+            .with_upgrades(),
     );
     let until_idle = poll_fn(|context| match Pin::new(&mut *serving).poll(context) {
         Poll::Pending if connection.http1.is_hyper_waiting() && connection.can_use_fast_path() => {
@@ -114,12 +123,12 @@ async fn lend_to_hyper<S: Transport + Send + 'static, H: Handler>(
     }
 }
 
-fn configure_hyper(limits: &Limits) -> http1::Builder {
+fn configure_hyper(limits: &Limits, buffer_size: usize) -> http1::Builder {
     let mut builder = http1::Builder::new();
     if limits.max_headers != HYPER_DEFAULT_MAX_HEADERS {
         builder.max_headers(limits.max_headers);
     }
-    builder.max_header_size(limits.head_size).max_buf_size(limits.head_size.max(64 * 1024));
+    builder.max_header_size(limits.head_size).max_buf_size(limits.head_size.max(buffer_size));
     builder
 }
 

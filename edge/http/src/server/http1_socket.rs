@@ -204,6 +204,11 @@ impl<S: Transport, H: Handler> Http1Socket<S, H> {
             && self.half_close.is_none()
     }
 
+    /// Whether the request that waits for hyper is a GET.
+    pub(super) fn has_buffered_get(&self) -> bool {
+        self.buffered.starts_with(b"GET ")
+    }
+
     /// Whether [`Self::send_direct`] may be called: the response has not begun, and no interim one is left to send.
     pub(super) fn can_send_direct(&self) -> bool {
         self.direct.is_done()
