@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_control_node::memory::{INTERVAL, MemoryMeter, SLOW_EVERY};
@@ -18,6 +19,9 @@ use meridian_edge_proxy::state::Edge;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
+
+/// The interval while no request runs. An edge wakes that often anyway, for the control plane.
+const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 
 const CONNECTIONS_FULL: &str =
     "new connections wait: raise accept.max_connections, or the open file limit";
@@ -71,7 +75,8 @@ impl MemoryMonitor {
             stop.cancelled().await; // real memory usage would make simulations nondeterministic
         }
         let mut round = 0;
-        while stop.run_until_cancelled(sleep(align_period(INTERVAL))).await.is_some() {
+        let mut interval = INTERVAL;
+        while stop.run_until_cancelled(sleep(align_period(interval))).await.is_some() {
             round = (round + 1) % SLOW_EVERY;
             self.meter.refresh();
             if round == 0 {
@@ -91,6 +96,8 @@ impl MemoryMonitor {
                 upstream.bulkhead.offload_slow_if_queued(now);
                 upstream.bulkhead.lacks_memory.store(lacks_memory, Ordering::Relaxed);
             }
+            let is_idle = !lacks_memory && edge.loads.iter().all(|load| load.request_count() == 0);
+            interval = if is_idle { IDLE_INTERVAL } else { INTERVAL };
         }
         Ok(())
     }

@@ -19,8 +19,9 @@ use parking_lot::Mutex;
 use crate::raft::leadership::leadership;
 use crate::raft::state::Raft;
 
-/// Interval of the timer that detects stalls.
-const TICK: Duration = Duration::from_millis(50);
+/// Interval of the timer that detects stalls. It notices every stall of 175 ms, which is shorter than
+/// any that starts an election by default. An idle replica wakes at this interval anyway.
+const TICK: Duration = Duration::from_millis(125);
 
 /// A tick that is this late is a stall.
 const MAX_LATENESS: Duration = Duration::from_millis(50);
@@ -146,6 +147,13 @@ mod tests {
             tick(&stalls, &mut now, 1, TICK);
             assert_eq!(stalls.check_pre_vote(now), Ok(()));
         }
+    }
+
+    #[test]
+    fn notices_every_stall_that_can_start_an_election() {
+        let raft = meridian_config::control::raft::Raft::default();
+        let (stalls, now) = follower();
+        assert!(stalls.is_busy(now + raft.election_min.get() - raft.heartbeat.get()));
     }
 
     #[test]

@@ -27,7 +27,7 @@ use crate::context::Context;
 use crate::reencryption::SITE;
 use crate::rollout_plan::Decision;
 
-const INTERVAL: Duration = Duration::from_millis(200);
+const INTERVAL: Duration = Duration::from_millis(250);
 
 /// The running or last rollout of a site.
 pub(in crate::api) struct RolloutDriver<'c> {
