@@ -242,13 +242,13 @@ impl Default for Journal {
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
             keep: count(200_000), // minutes at a thousand purges per second; about 50 MB of disk
-            keep_size: ByteSize::mib(64), // a thousand register values of the max size
+            keep_size: ByteSize::mib(64), // thousands of changes of usual sites
             max_folded: count(50_000), // about 10 MB of memory
             key_expiry: HumanDuration::secs(86_400), // a later retry counts as a new request
             repeat_after: None,
             max_keys: count(1_000_000), // a day at eleven keys per second
             max_registers: count(60_000), // 10,000 sites with histories, certificates and functions
-            register_size: ByteSize::kib(64), // a site with long lists takes a few KiB
+            register_size: ByteSize::kib(1_000), // with its envelope, it fits `limits.body_size`
             site_revisions: count(20),  // same as the number of versions kept per function
             page_cache: ByteSize::mib(16), // tables are read at startup and later only written
             min_free: ByteSize::mib(16), // room for a full write-ahead log and its checkpoint

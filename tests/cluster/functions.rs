@@ -234,7 +234,7 @@ async fn large_code_is_deployed_in_parts_and_removed_with_them() {
             run(cluster, &["deploy", "default", file.to_str().unwrap(), "--timeout", "1m"]).await
         };
         assert!(deploy(&cluster, "", (5 << 20) + 1).await.stderr.contains("at most 5MiB"));
-        for (text, size) in [("one", 5 << 20), ("two", 200_000)] {
+        for (text, size) in [("one", 5 << 20), ("two", 1 << 20)] {
             let ended = deploy(&cluster, text, size).await;
             assert_eq!(fra.get("/").await.text(), text, "{ended:?}");
         }
@@ -265,7 +265,7 @@ async fn large_code_is_deployed_in_parts_and_removed_with_them() {
                 .count()
         };
         assert_eq!(count_code().await, 6, "two indexes with two parts each");
-        assert!(deploy(&cluster, "three", 200_000).await.status.success());
+        assert!(deploy(&cluster, "three", 1 << 20).await.status.success());
         assert_eq!(count_code().await, 6);
     }
 }

@@ -97,14 +97,19 @@ impl Revisions {
     }
 
     /// The revision to restore to undo the last change. A second rollback goes further back, never
-    /// to the revision that the first one undid.
+    /// to the revision that the first one undid. `None` also if that revision was too large to store.
     pub(crate) fn find_previous(&self) -> Option<u64> {
         let mut current = self.records.last()?.revision;
         for record in self.records.iter().rev() {
             if record.revision == current {
                 current = record.restores.unwrap_or(current);
-            } else if record.revision < current && record.site.is_some() {
-                return Some(record.revision);
+            } else if record.revision < current.saturating_sub(1) {
+                return None;
+            } else if record.revision < current {
+                if record.site.is_some() {
+                    return Some(record.revision);
+                }
+                current = record.revision;
             }
         }
         None

@@ -79,7 +79,7 @@ async fn rejects_invalid_registers() {
         let answer = put(&replica, key, json!(1)).send().await;
         assert_eq!((answer.status, answer.code().as_str()), (400, "bad_request"), "{key}");
     }
-    let large = put(&replica, "a", json!("x".repeat(65 << 10))).send().await;
+    let large = put(&replica, "a", json!("x".repeat(1_001 << 10))).send().await;
     assert_eq!(large.code(), "too_large");
     let target = "/v1/config/a";
     let ask_put = |secret, body| ask(replica.address, "PUT", target).bearer(secret).body(body);

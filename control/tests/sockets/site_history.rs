@@ -126,6 +126,22 @@ async fn histories_are_bounded_and_fail_no_change() {
 }
 
 #[tokio::test]
+async fn a_rollback_skips_no_revision_that_was_too_large_to_store() {
+    let replica = Replica::start_with(|config| config.limits.body_size = "4KiB".parse().unwrap());
+    let replica = replica.await;
+    let at = replica.address;
+    let mut large = build_site(2);
+    large["hosts"] = (0..120).map(|n| format!("shop-{n}.large.example")).collect();
+    for site in [build_site(1), large, build_site(3)] {
+        put_site(at, site).await;
+    }
+    let history = read_history(at).await;
+    assert!(history.ends_with("ops 3d, 1 ops 1d -> null"), "{history}");
+    assert_eq!(roll_back(at, json!({"to": 1})).await.status, 200);
+    replica.stop().await;
+}
+
+#[tokio::test]
 async fn any_replica_rolls_back() {
     for classes in ["cp", "config=ap", "purges=ap"] {
         let cluster =

@@ -7,8 +7,10 @@ mod start;
 use std::path::{Path, PathBuf};
 
 use meridian_config::cluster_check::check_cluster;
+use meridian_config::control::Journal;
 use meridian_config::edge::Site;
 use meridian_config::edge::functions::Functions;
+use meridian_config::edge::site_json::without_defaults;
 use meridian_config::file::read_text;
 use meridian_config::load::{
     AnyRole, SiteFiles, check_site_text, is_site, load_any, load_any_with_sources,
@@ -164,11 +166,25 @@ fn check_site_file(
     path: &Path,
     referenced: SiteFiles,
 ) -> Result<(Site, Vec<Violation>), Violations> {
-    let (site, warnings) = check_site_text(&read_text(path)?, path, referenced)?;
+    let (site, mut warnings) = check_site_text(&read_text(path)?, path, referenced)?;
     let file = path.display().to_string();
     let functions = (referenced == SiteFiles::Read).then(Functions::default);
     Violations::check_empty(check_site(&site, functions.as_ref(), &KeyPath::root(&file)))?;
+    warnings.extend(check_site_size(&site, &KeyPath::root(&file)));
     Ok((site, warnings))
+}
+
+/// A site that is too large for the control plane can still be in the files of edges.
+fn check_site_size(site: &Site, at: &KeyPath<'_>) -> Option<Violation> {
+    let max = Journal::default().register_size;
+    let size = without_defaults(site).to_string().len();
+    (size > max.to_usize()).then(|| {
+        at.error(format!(
+            "has {}KiB with its files, but `meridian site put` accepts {max} (journal.register_size): \
+             include it in the files of the edges instead",
+            size.div_ceil(1_024)
+        ))
+    })
 }
 
 /// Returns the node in the file at `path`, and its warnings.

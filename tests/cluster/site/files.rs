@@ -65,6 +65,36 @@ async fn up_applies_each_valid_save() {
 }
 
 #[tokio::test]
+async fn site_put_accepts_what_check_accepts_without_a_warning() {
+    let (web, folder) = (start_origin("web").await, tempfile::tempdir().unwrap());
+    let (file, table) = (folder.path().join("site.toml"), folder.path().join("moved.csv"));
+    let rule = |n| format!("[[rule]]\nwhen.path = ['/section-{n}/*']\nttl = '{n}m'\n");
+    let rules: String = (1..=500).map(rule).collect();
+    let head = format!("hosts = ['shop.example']\norigin = '{}'\n", web.url());
+    save(&file, &format!("{head}[[rule]]\nredirects_file = 'moved.csv'\n{rules}"));
+    let write_table = |rows| {
+        let row = |n| format!("/old/2019/article-{n},https://news.example/articles/{n},301\n");
+        save(&table, &(0..rows).map(row).collect::<String>());
+    };
+    let file = file.to_str().unwrap();
+    let cluster = Cluster::start(&SMALL).await;
+
+    write_table(10_000);
+    let checked = Process::run(&["check", file]).await;
+    assert!(checked.status.success() && !checked.stdout.contains("warning"), "{checked:?}");
+    cluster.run_ok(&["site", "put", "shop", file]).await;
+    let url = format!("{}/old/2019/article-9999", cluster.file().site);
+    let reply = Client::get_with(&url, &[("host", "shop.example")]).await;
+    assert_eq!(reply.header("location"), Some("https://news.example/articles/9999"));
+
+    write_table(17_000);
+    let checked = Process::run(&["check", file]).await;
+    assert!(checked.stdout.contains("`meridian site put` accepts 1000KiB"), "{checked:?}");
+    let refused = cluster.run(&["site", "put", "shop", file]).await;
+    assert!(!refused.status.success() && refused.stderr.contains("_size"), "{refused:?}");
+}
+
+#[tokio::test]
 async fn explain_seed_and_purge_mean_the_urls_of_visitors() {
     let (web, folder) = (start_origin("web").await, tempfile::tempdir().unwrap());
     let file = folder.path().join("site.toml");

@@ -13,8 +13,7 @@ use serde_json::{Value, json};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-/// Max size of a `CommentHistory` in bytes, beyond which the oldest versions are dropped. Half the
-/// default of `journal.register_size`.
+/// Max size of a `CommentHistory` in bytes, beyond which the oldest versions are dropped.
 const MAX_ARCHIVE_SIZE: usize = 32 << 10;
 const MAX_VERSIONS: usize = 20;
 
