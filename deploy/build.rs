@@ -13,6 +13,10 @@ fn main() -> io::Result<()> {
     let commit = env::var("MERIDIAN_COMMIT").ok().or_else(|| is_for_use.then(commit).flatten());
     let commit = commit.map(|commit| format!(" ({})", commit.trim())).unwrap_or_default();
     println!("cargo::rustc-env=MERIDIAN_BUILT_FROM={commit}");
+    if !is_for_use && env::var("TARGET").is_ok_and(|target| target.ends_with("-linux-gnu")) {
+        // At a fixed address, the thousands of processes of the tests start without relocations.
+        println!("cargo::rustc-link-arg-bins=-no-pie");
+    }
     write_page_list()
 }
 

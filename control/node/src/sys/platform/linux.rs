@@ -158,11 +158,15 @@ pub fn limit_unsent(stream: &TcpStream, bytes: u32) -> io::Result<()> {
     SockRef::from(stream).set_tcp_notsent_lowat(bytes)
 }
 
-/// The unacknowledged bytes of each TCP socket at one of the local `ports` that has stopped sending,
-/// by its pair of addresses.
+/// The unacknowledged bytes of each closed TCP socket at one of the local `ports`, by its pair of
+/// addresses.
 pub fn list_closing_queues(ports: &[u16]) -> BTreeMap<String, u64> {
     /// `FIN_WAIT1`, `LAST_ACK` and `CLOSING`.
     const STATES: [&str; 3] = ["04", "09", "0B"];
+    // The kernel counts closed sockets as orphans. Its tables of all sockets are slow to read.
+    if fs::read_to_string("/proc/self/net/sockstat").is_ok_and(|text| text.contains(" orphan 0 ")) {
+        return BTreeMap::new();
+    }
     let parse_line = |line: &str| {
         let mut fields = line.split_ascii_whitespace();
         let local = fields.nth(1)?;
