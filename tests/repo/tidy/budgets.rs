@@ -13,7 +13,15 @@ const MAX_WORKSPACE_PACKAGES: usize = 381;
 const MAX_TEST_BINARIES: usize = 49;
 
 const PROGRAM: &str = "-p meridian -e normal,build";
-const EVERYTHING: &str = "--workspace --all-features";
+
+/// Optional features have packages that the build does not download, so only CI checks them.
+fn has_optional_packages() -> bool {
+    std::env::var_os("CI").is_some_and(|value| !value.is_empty())
+}
+
+fn select_everything() -> &'static str {
+    if has_optional_packages() { "--workspace --all-features" } else { "--workspace" }
+}
 
 fn run_cargo(arguments: &[&str]) -> String {
     let mut cargo = Command::new(env!("CARGO"));
@@ -37,13 +45,13 @@ fn list_packages(selection: &str, format: &str) -> BTreeSet<String> {
 
 /// The packages that `selection` compiles with other features than a build of everything does.
 fn find_recompiled(selection: &str) -> Vec<String> {
-    let all = list_packages(EVERYTHING, "{p} {f}");
+    let all = list_packages(select_everything(), "{p} {f}");
     list_packages(selection, "{p} {f}").difference(&all).cloned().collect()
 }
 
 #[test]
 fn packages_stay_within_budget() {
-    let budgets = [(PROGRAM, MAX_PROGRAM_PACKAGES), (EVERYTHING, MAX_WORKSPACE_PACKAGES)];
+    let budgets = [(PROGRAM, MAX_PROGRAM_PACKAGES), (select_everything(), MAX_WORKSPACE_PACKAGES)];
     for (selection, max) in budgets {
         let count = list_packages(selection, "{p}").len();
         assert!((max / 2..=max).contains(&count), "{selection}: {count} packages, budget {max}");
@@ -80,7 +88,11 @@ fn plain_cargo_test_selects_every_package() {
 #[test]
 fn all_builds_share_one_set_of_features() {
     let simulation = "-p meridian-tests-simulation --features simulation -e normal,build";
-    for selection in [PROGRAM, "--workspace", "--workspace --features meridian/etcd", simulation] {
+    let mut selections = vec![PROGRAM];
+    if has_optional_packages() {
+        selections.extend(["--workspace", "--workspace --features meridian/etcd", simulation]);
+    }
+    for selection in selections {
         let recompiled = find_recompiled(selection);
         assert_eq!(recompiled, [""; 0], "{selection}: add the missing features to deploy/features");
     }
