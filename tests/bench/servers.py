@@ -196,14 +196,11 @@ class Server:
 
 
 def nanoseconds(pid):
-    """What the scheduler has given to each thread (the first number of schedstat)."""
-    spent = 0
-    for thread in pathlib.Path(f"/proc/{pid}/task").iterdir():
-        try:
-            spent += int((thread / "schedstat").read_text().split()[0])
-        except (FileNotFoundError, ProcessLookupError):
-            pass  # ended meanwhile
-    return spent
+    """The CPU time of a process, including that of its threads that have ended."""
+    try:
+        return time.clock_gettime_ns(~pid << 3 | 2)  # what clock_getcpuclockid returns
+    except OSError:
+        return 0  # ended meanwhile
 
 
 def command_line(pid):

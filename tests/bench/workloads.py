@@ -40,16 +40,20 @@ PRESET = Decision(
 )
 COMPRESSION = Decision("compression", meridian_site="compression.uncacheable = true",
                        nginx_location="gzip on; gzip_comp_level 6; gzip_vary on;")
-# Without this, nginx would copy downloads to files, and make the requests for one URL wait for each other.
+# Without this, nginx would copy large bodies to files in steps of 4 KiB, at three times the cost, and make the requests
+# for one URL wait for each other. A buffer of 1 MiB makes it fastest.
 DOWNLOADS = Decision("downloads", meridian='when.path = ["/private/*"]\nbypass = true',
                      nginx="map $uri $is_private { ~^/private/ 1; }",
-                     nginx_location="proxy_cache_bypass $is_private; proxy_max_temp_file_size 0;")
+                     nginx_location="""
+            proxy_cache_bypass $is_private; proxy_buffering off; proxy_buffer_size 1m; proxy_buffers 4 1m;
+            client_max_body_size 0; client_body_buffer_size 1m; proxy_request_buffering off;""")
 # Meridian has no rule. nginx needs one, or it would make the requests for one URL wait for each other.
 SESSIONS = Decision("sessions", nginx_location="proxy_cache_bypass $cookie_sessionid;")
 SETUPS = {
     "tls-sessions": {"decides": SESSIONS},
     "tls-preset": {"decides": PRESET, "logs": True},
     "tls-compression": {"decides": COMPRESSION},
+    "tls-ranges": {},
     "tls-downloads": {"decides": DOWNLOADS},
     "https-origin": {"decides": DOWNLOADS, "origin_kind": "https"},
     "directory": {"decides": DOWNLOADS, "origin_kind": "directory"},
@@ -68,6 +72,7 @@ class Workload(typing.NamedTuple):
     part: slice = slice(None)  # of the file, which the client gets
     is_compressed: bool = False
     source: str = "cache"  # or "origin", "miss" (the origin, for a new URL each time) or "directory"
+    upload: int = 0  # bytes of a POST
 
 
 USUAL = Workload("the usual request", "tls-preset", browser.PATH, 4 * KIB, 20_000, browser.HTTP2_HEADERS, http2=True,
@@ -78,7 +83,7 @@ WORKLOADS = {
     "usual-15kB": USUAL._replace(title="the usual request, 15 kB", path="/blog/long-page/", size=60_000),
     "304": NOT_MODIFIED,
     "304-http1": NOT_MODIFIED._replace(title="304 to a browser, HTTP/1.1", headers=browser.HTTP1_HEADERS, http2=False),
-    "range": Workload("range of 1 MiB from the cache", "tls-downloads", "/video.bin", 8 * MIB, 1500,
+    "range": Workload("range of 1 MiB from the cache", "tls-ranges", "/video.bin", 8 * MIB, 1500,
                       (("range", f"bytes={MIB}-{2 * MIB - 1}"),), status=206, part=slice(MIB, 2 * MIB)),
     "page-miss": Workload("miss of a 60 kB page, compressed", "tls-compression", "/page/", 60_000, 300, browser.HEADERS,
                           http2=True, is_compressed=True, source="miss"),
@@ -96,6 +101,8 @@ WORKLOADS = {
                              source="origin"),
     "http2-8MiB": Workload("uncacheable 8 MiB, HTTP/2 client", "tls-downloads", "/private/large.bin", 8 * MIB, 48,
                            http2=True, source="origin"),
+    "upload-8MiB": Workload("upload of 8 MiB, clear text", "tls-downloads", "/private/upload/done.bin", 16, 96,
+                            source="origin", upload=8 * MIB),
     "file-4KiB": Workload("directory, uncached 4 KiB", "directory", "/private/small.bin", 4 * KIB, 15_000,
                           source="directory"),
     "file-96MiB": Workload("directory, uncached 96 MiB", "directory", "/private/large.bin", 96 * MIB, 12,
@@ -125,6 +132,12 @@ http {{
         location /blog/ {{ gzip_static on; gzip_proxied any; gzip_vary on; }}
         location /private/ {{ add_header Cache-Control no-store; }}
         location /private/chunked/ {{ add_header Cache-Control no-store; ssi on; output_buffers 1 8k; }}
+        # The mirror makes it read the whole body before it responds.
+        location /private/upload/ {{
+            client_max_body_size 0; client_body_buffer_size 16m; mirror /discard; error_page 405 =200 $uri;
+            add_header Cache-Control no-store;
+        }}
+        location = /discard {{ internal; client_max_body_size 0; return 204; }}
         location = /count {{ stub_status; }}
     }}
 }}
@@ -209,8 +222,11 @@ def send_requests(workload, server, count, headers):
         urls.write_text("".join(f"{format_url(workload, server)}\n" for _ in range(count)))
         arguments = ["-c1", "-m4", "-i", urls]
     else:
-        connections = 4 if workload.size > MIB else clients.CONNECTIONS
+        connections = 4 if workload.size + workload.upload > MIB else clients.CONNECTIONS
         arguments = [f"-c{min(connections, count)}", format_url(workload, server)]
+    if workload.upload:
+        (server.folder / "upload").write_bytes(bytes(workload.upload))
+        arguments += ["--data", server.folder / "upload"]
     protocol = f"--groups={CURVE}" if workload.http2 else "--h1"
     output = clients.on_client_core("h2load", f"-n{count}", protocol, *headers, *arguments)
     size = int(re.search(r"\((\d+)\) data", output)[1]) / count
