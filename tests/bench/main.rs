@@ -6,7 +6,6 @@ mod crowd;
 mod downloads;
 mod frozen;
 mod handshakes;
-mod outage;
 mod purges;
 mod sites;
 mod visitors;
@@ -23,11 +22,10 @@ async fn main() -> io::Result<()> {
         Some(("downloads", rest)) => downloads::run(rest).await,
         Some(("frozen", [])) => frozen::run().await,
         Some(("handshakes", rest)) => handshakes::run(rest).await,
-        Some(("outage", rest)) => outage::run(rest).await,
         Some(("purges", [])) => purges::run().await,
         Some(("sites", rest)) => sites::run(rest).await,
         _ => Err(io::Error::other(
-            "usage: bench available | bare | crowd | downloads | frozen | handshakes | outage | purges | sites",
+            "usage: bench available | bare | crowd | downloads | frozen | handshakes | purges | sites",
         )),
     }
 }
