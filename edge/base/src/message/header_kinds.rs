@@ -41,6 +41,8 @@ impl HeaderKinds {
     const UPGRADE: Self = Self(1 << 10);
     /// `X-Accel-Redirect`.
     pub const ACCEL_REDIRECT: Self = Self(1 << 11);
+    /// `X-Forwarded-Host` and `X-Forwarded-Port`.
+    const FORWARDED_AUTHORITY: Self = Self(1 << 12);
 
     pub fn classify(headers: &HeaderMap) -> Self {
         headers.keys().fold(Self::default(), |all, name| all.union(Self::from_name(name.as_str())))
@@ -60,6 +62,7 @@ impl HeaderKinds {
             "upgrade" => Self::HOP_BY_HOP.union(Self::UPGRADE),
             "x-accel-redirect" => Self::ACCEL_REDIRECT,
             "traceparent" | "tracestate" => Self::TRACE,
+            "x-forwarded-host" | "x-forwarded-port" => Self::FORWARDED_AUTHORITY,
             _ if name == IDEMPOTENCY_KEY || is_override(name) => Self::REPEAT,
             _ if is_hop_by_hop(name) => Self::HOP_BY_HOP,
             _ if name.starts_with(INTERNAL) => Self::INTERNAL,
