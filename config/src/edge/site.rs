@@ -219,7 +219,7 @@ pub struct Site {
     pub stale_max: Option<HumanDuration>,
     /// The heuristic TTL, as a fraction of the time since `Last-Modified` (RFC 9111 §4.2.2). 0
     /// turns heuristic caching off. Without this key it is 0.1, and profile `cdn` applies it only to
-    /// static assets.
+    /// static assets. A result below one second counts as no TTL.
     /// Example: `0.1`
     #[serde(default)]
     pub heuristic_fraction: Option<Ratio>,

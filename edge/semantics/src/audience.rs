@@ -17,16 +17,13 @@ use crate::stored::StoredHead;
 impl Audience {
     /// The audience of a response to an anonymous request. `is_proven`: a user got the same body.
     pub fn for_anonymous<F>(head: &StoredHead<F>, is_proven: bool) -> Self {
-        let is_asset = head.status.is_success() && head.kind.is_static_asset();
         if !head.has_ttl() && head.stale_while_revalidate.get().is_zero() {
-            // A file from this very second, such as the segment of a live stream, has no age yet
-            // from which to guess a TTL. Its viewers all request it now.
-            let is_new = head.lifetime_source == LifetimeSource::Heuristic && !head.no_cache;
-            return if is_new && is_asset { Self::Anonymous } else { Self::AfterRevalidation };
+            return Self::AfterRevalidation;
         }
         if head.is_error() {
             return Self::Anonymous;
         }
+        let is_asset = head.status.is_success() && head.kind.is_static_asset();
         if head.has_stated_ttl() || is_asset && (is_proven || head.kind.is_site_code()) {
             return Self::Anyone;
         }

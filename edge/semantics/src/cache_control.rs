@@ -204,7 +204,7 @@ impl RequestDirectives {
     pub fn from_headers(request: &HeaderMap) -> Self {
         let mut parsed = Self::default();
         if !request.contains_key(CACHE_CONTROL) {
-            parsed.no_cache = pragma_no_cache(request);
+            parsed.no_cache = has_pragma_no_cache(request);
             return parsed;
         }
         for directive in parse_directives(request.get_all(CACHE_CONTROL).iter()) {
@@ -254,8 +254,8 @@ impl RequestDirectives {
     }
 }
 
-fn pragma_no_cache(request: &HeaderMap) -> bool {
-    let mut parsed = parse_directives(request.get_all(PRAGMA).iter());
+pub(crate) fn has_pragma_no_cache(headers: &HeaderMap) -> bool {
+    let mut parsed = parse_directives(headers.get_all(PRAGMA).iter());
     parsed.any(|directive| directive.kind == Some(DirectiveName::NoCache))
 }
 

@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime};
 use http::StatusCode;
 use http::header::{EXPIRES, LAST_MODIFIED};
 
+use crate::cache_control::has_pragma_no_cache;
 use crate::content_kind::ContentKind;
 use crate::date;
 use crate::event_stream::is_event_stream;
@@ -20,6 +21,8 @@ use crate::list;
 use crate::policy::Policy;
 use crate::targeted::{DirectiveSource, EffectiveDirectives};
 use crate::time::MAX_DELTA;
+
+const MIN_GUESS: Duration = Duration::from_secs(1);
 
 /// A freshness lifetime and its source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,6 +112,10 @@ pub fn compute_lifetime(
     if !is_heuristically_cacheable(response.status) && !effective.directives.public {
         return unspecified; // §4.2.2
     }
+    // It has no defined meaning in a response (§5.4), but browsers obey it, so origins rely on it.
+    if has_pragma_no_cache(response.headers) {
+        return unspecified;
+    }
     let is_asset = || {
         response.status.is_success()
             && ContentKind::from_headers(response.headers).is_static_asset()
@@ -177,7 +184,13 @@ fn heuristic_lifetime(
     let modified = date::parse_at(line.as_bytes(), received)?;
     let unchanged = date.duration_since(modified).unwrap_or(Duration::ZERO);
     let share = policy.heuristic_fraction.clamp(0.0, 1.0);
-    (share > 0.0).then(|| unchanged.mul_f64(share).min(policy.heuristic_max).min(MAX_DELTA))
+    let guess = (share > 0.0).then(|| unchanged.mul_f64(share))?;
+    // A response that was made for its request, such as a captcha, is only moments old. Even the
+    // shortest TTL would share it with the clients that have waited for it.
+    if guess < MIN_GUESS {
+        return Some(Duration::ZERO);
+    }
+    Some(guess.min(policy.heuristic_max).min(MAX_DELTA))
 }
 
 /// The statuses that are cacheable by default (RFC 9110 §15.1).
@@ -259,10 +272,13 @@ mod tests {
             ("Last-Modified: @-1000", 100, LifetimeSource::Heuristic),
             ("Last-Modified: @-1200", 120, LifetimeSource::Heuristic),
             ("Last-Modified: @-36010", 120, LifetimeSource::Heuristic), // capped
+            ("Last-Modified: @-10", 1, LifetimeSource::Heuristic),
             ("Last-Modified: @0", 0, LifetimeSource::Heuristic),
             ("Last-Modified: @50", 0, LifetimeSource::Heuristic), // modified in the future
             ("Last-Modified: long ago", 0, LifetimeSource::Unspecified),
             ("ETag: \"a\"", 0, LifetimeSource::Unspecified),
+            ("Last-Modified: @-1000\nPragma: no-cache", 0, LifetimeSource::Unspecified),
+            ("Pragma: no-cache\nCache-Control: max-age=1", 1, LifetimeSource::MaxAge),
             ("Last-Modified: @-1000\nCache-Control: foo", 100, LifetimeSource::Heuristic),
             ("Last-Modified: @-1000\nCache-Control: max-age=1", 1, LifetimeSource::MaxAge),
         ];

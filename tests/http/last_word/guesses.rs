@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
@@ -88,6 +89,35 @@ async fn concurrent_guests_share_a_large_body_each_after_its_own_304() {
             wrong.compare(format!("{row}: whole replies, requests, bodies"), got, (6, 6, 1));
             let blocked = cdn.visit(&path, &[("x-visit", "blocked")]).await;
             wrong.compare(format!("{row}: a blocked guest"), blocked.status.as_u16(), 403);
+        }
+    }
+    wrong.assert_none();
+}
+
+#[tokio::test]
+async fn concurrent_guests_get_the_images_that_were_made_for_them() {
+    let mut wrong = Mismatches::default();
+    let now = SystemTime::now();
+    let [date, earlier] = [now, now - Duration::from_secs(9)].map(httpdate::fmt_http_date);
+    let rows = [
+        ("/now", date.as_str(), ""),
+        ("/slowly-made", earlier.as_str(), ""),
+        ("/pragma", MODIFIED.1, "no-cache"),
+    ];
+    for route in ROUTES {
+        let origin = ScriptedOrigin::start().await;
+        let cdn = Cdn::start(&origin, route, "").await;
+        for (path, modified, pragma) in rows {
+            let gate = Gate::closed();
+            let image = add_headers(status(200), &[IMAGE]).header("date", &date).wait_for(&gate);
+            let image = image.header("last-modified", modified).header("pragma", pragma);
+            origin.script_fn(path, move |seen| {
+                image.clone().body(seen.header("x-visit").unwrap().to_owned())
+            });
+            let guests = ["a", "b", "c", "d"].map(|name| vec![("x-visit", name)]);
+            let replies = cdn.send_at_once(path, &guests, &gate).await;
+            let bodies: String = replies.iter().map(|reply| reply.text()).collect();
+            wrong.compare(format!("{route:?} {path}"), &*bodies, "abcd");
         }
     }
     wrong.assert_none();

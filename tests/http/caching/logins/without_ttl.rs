@@ -1,7 +1,6 @@
 //! A response that never had a TTL answers a request only if the origin confirms it for that request.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::SystemTime;
 
 use futures_util::future::join_all;
 use meridian_tests::edge::EdgeProcess;
@@ -58,27 +57,6 @@ async fn concurrent_guests_get_their_own_tokens_in_parallel() {
         tokens.sort();
         assert_eq!(tokens.concat(), "01234567", "{directives}");
     }
-}
-
-/// The segment has just been written, so its `Last-Modified` gives no TTL yet.
-#[tokio::test]
-async fn viewers_of_a_live_stream_share_one_fetch() {
-    let origin = ScriptedOrigin::start().await;
-    let edge = start_edge(&origin, "").await;
-    let gate = Gate::closed();
-    let now = httpdate::fmt_http_date(SystemTime::now());
-    let segment = ok("segment").header("content-type", "video/mp2t").header("date", &now);
-    origin.script("/1.ts", segment.header("last-modified", &now).wait_for(&gate));
-    let watch = async |viewer: u8| {
-        edge.get_with("/1.ts", &[("x-playback-session-id", &viewer.to_string())]).await
-    };
-    let release = async {
-        wait_for_requests(&edge, 20).await;
-        gate.open();
-    };
-    let (replies, ()) = tokio::join!(join_all((0..20).map(watch)), release);
-    assert!(replies.iter().all(|reply| reply.text() == "segment"));
-    assert_eq!(origin.count("/1.ts"), 1);
 }
 
 #[tokio::test]
