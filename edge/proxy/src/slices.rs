@@ -15,7 +15,9 @@ pub(crate) mod disk_resume;
 pub(crate) mod run_fetch;
 pub(crate) mod source;
 
+use std::slice;
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::{Response, StatusCode};
 use meridian_config::edge::RangeFill;
@@ -29,6 +31,7 @@ use meridian_edge_semantics::decide::{Fwd, Lookup};
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::ranges::{BodySegment, ByteRange, RangeSelection};
 use meridian_edge_semantics::validate::Precondition;
+use tokio::time::timeout;
 
 use crate::collapse::slice_runs::SliceError;
 use crate::downstream::body::Body;
@@ -45,6 +48,8 @@ use crate::traffic::outcome::Outcome;
 
 /// How many slices are looked up to decide whether a response is a hit.
 const MAX_LOOKUPS: u64 = 256;
+/// How long the cached start of a file waits for the origin to confirm that the rest still exists.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How the head of a response was fetched.
 #[derive(Clone, Copy)]
@@ -113,6 +118,12 @@ pub(crate) async fn build_response(
             Err(error) => return Some(serve_error(context, key, &error, reason)),
         },
     };
+    if fetched.is_none()
+        && matches!(first, Some(Slice::Stored(_)))
+        && has_changed(&source, stored, &wanted).await
+    {
+        return None;
+    }
     let is_hit = is_probably_cached && !matches!(first, Some(Slice::Arriving(_)));
     let is_collapsed = match fetched {
         Some(fetched) => !fetched.is_leader,
@@ -171,6 +182,22 @@ pub(crate) async fn build_response(
         Some(_) => context.count_response(outcome, response),
         None => core.count_response(site, outcome, response),
     })
+}
+
+/// Requests the first missing slice of a response that begins with cached ones. Otherwise a file
+/// that changed long ago would cut off the download there. If the origin fails, the client still
+/// gets the cached part.
+async fn has_changed(source: &SliceSource, stored: &CacheObject, wanted: &[ByteRange]) -> bool {
+    let (key, size) = (CacheKey::from(stored.key()), source.size);
+    let is_missing =
+        |index: &u64| !has_slice(&source.context.core.edge, stored, &key.for_slice(size, *index));
+    let missing = wanted.iter().find_map(|range| {
+        let mut slices = list_first_slices(slice::from_ref(range), size).chain([range.last / size]);
+        slices.find(is_missing).map(|index| ByteRange { first: index * size, ..*range })
+    });
+    let Some(rest) = missing else { return false };
+    source.mark_begun(); // only another version is worth giving up the cached slices
+    matches!(timeout(CONFIRM_TIMEOUT, source.get_slice(rest)).await, Ok(Err(SliceError::Changed)))
 }
 
 fn serve_error(
