@@ -335,7 +335,7 @@ pub struct Front {
     #[serde(default = "default_site_timeout")]
     pub site_timeout: HumanDuration,
     /// How long an edge may be silent while a probe (`OPTIONS *`) is unanswered. Then its waiting
-    /// idempotent requests from `site` go to another edge. Other requests fail after five times as
+    /// reads from `site` go to another edge. Other requests fail after five times as
     /// long. Probes start when a request has waited for a third of this time.
     /// Range: 10ms to 1h.
     #[serde(default = "crate::edge::shield::default_probe_timeout")]

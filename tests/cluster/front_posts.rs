@@ -83,6 +83,21 @@ async fn each_post_has_a_connection_if_the_edge_announces_nothing() {
     assert!(count_connections(&nodes, "", POSTS).await >= f64::from(POSTS));
 }
 
+/// On an idle connection that the edge has just closed, it would have to be sent again.
+#[tokio::test]
+async fn a_delete_is_as_careful_as_a_post() {
+    let nodes = start_nodes().await;
+    let front = FrontProcess::start(&[&nodes.edge], "127.0.0.1", "").await;
+    let mut client = Client::http1(&front.site).await.unwrap();
+    let before = nodes.edge.metric("edge_connections_accepted_total").await;
+    for _ in 0..POSTS {
+        let delete = Request::delete("/order").body(Bytes::new()).unwrap();
+        assert_eq!(client.send(delete).await.unwrap().text(), "done");
+    }
+    let connections = nodes.edge.metric("edge_connections_accepted_total").await - before;
+    assert!(connections >= f64::from(POSTS), "{connections} connections");
+}
+
 #[tokio::test]
 async fn a_stopping_edge_keeps_the_connection_for_the_announced_time() {
     let mut nodes = start_nodes().await;

@@ -114,8 +114,8 @@ pub struct Retry {
     pub statuses: Vec<u16>,
     /// Whether to retry after a timeout. This adds load to a slow origin.
     pub timeouts: bool,
-    /// Whether the origin honours `Idempotency-Key`, so that a POST or PATCH with that header may be
-    /// sent again. All origins that the request can go to need this.
+    /// Whether the origin honours `Idempotency-Key`, so that a POST, PUT, PATCH or DELETE with that
+    /// header may be sent again. All origins that the request can go to need this.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub idempotency_keys: bool,
     /// The backoff before a retry is random, up to this limit, which doubles with each retry.

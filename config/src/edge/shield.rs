@@ -49,7 +49,7 @@ pub struct Shield {
     #[serde(default = "default_catch_up")]
     pub catch_up: HumanDuration,
     /// How long a shield or a peer may be silent while a probe (`OPTIONS *`) is unanswered. Then its waiting
-    /// idempotent requests go to the next shield or the origins. Other requests fail after five
+    /// repeatable requests go to the next shield or the origins. Other requests fail after five
     /// times as long. Probes start when a request has waited for a third of this time.
     /// Range: 10ms to 1h.
     #[serde(default = "default_probe_timeout")]

@@ -126,8 +126,8 @@ pub struct Upstream {
     #[serde(default = "default_max_headers")]
     pub max_headers: NonZeroU16,
     /// Request bodies up to this size are buffered before they are sent, if
-    /// `accept.body_memory` has room. A slow client then does not occupy the origin, and idempotent
-    /// requests (PUT, DELETE, or see `retry.idempotency_keys`) can be retried.
+    /// `accept.body_memory` has room. A slow client then does not occupy the origin, and with
+    /// `retry.idempotency_keys` the request can be retried.
     /// Range: 0B to 16MiB.
     #[serde(default = "default_retry_buffer")]
     pub retry_buffer: ByteSize,

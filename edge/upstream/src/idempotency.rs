@@ -4,18 +4,17 @@ use http::Method;
 use meridian_edge_base::message::header_kinds::IDEMPOTENCY_KEY;
 use meridian_edge_base::message::unkeyed_input::is_override;
 
-/// Whether repeating the request has the same effect as sending it once (RFC 9110 §9.2.2), because
-/// of its method, or an `Idempotency-Key` if the origin `honours_keys`. A method override header may
-/// request something that is not idempotent.
+/// Whether the request may be sent again after the origin may have read it: it changes nothing, or
+/// has an `Idempotency-Key` and the origin `honours_keys`. A method override header may request a
+/// change.
+///
+/// PUT and DELETE are idempotent (RFC 9110 §9.2.2), but their responses are not: a repeat gets 404
+/// or 412 for a write that has succeeded.
 pub fn is_repeatable(
     method: &Method,
     names: impl IntoIterator<Item: AsRef<str>>,
     honours_keys: bool,
 ) -> bool {
-    let by_method = matches!(
-        *method,
-        Method::GET | Method::HEAD | Method::OPTIONS | Method::TRACE | Method::PUT | Method::DELETE
-    );
     let mut is_overridden = false;
     for name in names {
         if honours_keys && name.as_ref() == IDEMPOTENCY_KEY {
@@ -23,7 +22,7 @@ pub fn is_repeatable(
         }
         is_overridden |= is_override(name.as_ref());
     }
-    by_method && !is_overridden
+    method.is_safe() && !is_overridden
 }
 
 #[cfg(test)]
@@ -37,8 +36,8 @@ mod tests {
             ("HEAD", true),
             ("OPTIONS", true),
             ("TRACE", true),
-            ("PUT", true),
-            ("DELETE", true),
+            ("PUT", false),
+            ("DELETE", false),
             ("POST", false),
             ("PATCH", false),
             ("PURGE", false), // its meaning depends on the origin

@@ -11,7 +11,7 @@
 //! - [`http1_support`] origins that speak only HTTP/2
 //! - [`pinned`] connections that belong to one client · [`pin_key`] their owners
 //! - [`request_headers`] the headers of a request, as text
-//! - [`idempotency`] which requests are idempotent · [`subrequest`] the edge's own requests
+//! - [`idempotency`] which requests may be repeated · [`subrequest`] the edge's own requests
 //! - [`resilience`] breaker, retries, limits, deadlines · [`health_check`] active health checks
 //! - [`connection_check`] whether an origin accepts connections, for reports
 //! - [`stale_timeout`] how long a client waits before it gets a stale response

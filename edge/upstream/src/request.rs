@@ -79,7 +79,7 @@ impl<'a> OriginRequest<'a> {
         self.headers.get_all("content-type").any(is_rpc_stream)
     }
 
-    /// Whether the request is idempotent and its body can be replayed.
+    /// Whether the request is repeatable and its body can be replayed.
     pub(crate) fn may_repeat(&self) -> bool {
         let names = self.headers.filter_by_kind(HeaderKinds::REPEAT).map(|(name, _)| name);
         is_repeatable(&self.method, names, self.trusts_idempotency_key)

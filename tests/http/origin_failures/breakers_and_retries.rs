@@ -244,8 +244,9 @@ async fn retries_only_repeatable_requests() {
     let key: &[_] = &[("idempotency-key", "\"k\"")];
     let rows = [
         (Method::GET, false, None, 200),
-        (Method::PUT, false, None, 200),
-        (Method::DELETE, false, None, 200),
+        (Method::PUT, true, None, 200),
+        (Method::PUT, false, None, 503),
+        (Method::DELETE, false, None, 503),
         (Method::POST, true, None, 200),
         (Method::POST, false, None, 503), // it may have had an effect
         (Method::PATCH, true, None, 200),

@@ -1,8 +1,8 @@
 //! Sends a request to one edge after another, until one responds.
 //!
 //! # Invariants
-//! - A request that an edge may have read is retried only if that is safe: its method is
-//!   idempotent, and no part of its body was sent (RFC 9110 §9.2.2).
+//! - A request that an edge may have read is retried only if it changes nothing, and no part of
+//!   its body was sent.
 //! - There are at most [`MAX_ATTEMPTS`] attempts, with one deadline for all of them. An edge is
 //!   tried twice only if no other is left: an idle connection may have closed just as it was
 //!   reused.
@@ -223,7 +223,7 @@ impl Failover {
                     // An idle connection may have closed just as it was reused, so this edge may be
                     // tried again.
                     retry_edge = is_pooled.then(|| Arc::clone(&edge));
-                    request.is_idempotent() && request.upload.is_unread()
+                    request.is_repeatable() && request.upload.is_unread()
                 }
                 AttemptError::Exchange(_) => false,
             };
@@ -301,14 +301,14 @@ impl ProxiedRequest<'_> {
         self.head.headers.get(header::HOST).map(HeaderValue::as_bytes).unwrap_or_default()
     }
 
-    /// Whether the request can safely be resent: it is idempotent and has no body.
+    /// Whether the request can safely be resent: it changes nothing and has no body.
     fn is_replayable(&self) -> bool {
-        self.is_idempotent() && self.upload.is_empty()
+        self.is_repeatable() && self.upload.is_empty()
     }
 
-    /// An override header may request something that is not idempotent.
-    fn is_idempotent(&self) -> bool {
-        self.head.method.is_idempotent()
+    /// An override header may request a change.
+    fn is_repeatable(&self) -> bool {
+        self.head.method.is_safe()
             && !self.head.headers.keys().any(|name| overrides_method(name.as_str()))
     }
 
