@@ -149,6 +149,14 @@ impl Sites {
         matching.or(self.default.as_ref())
     }
 
+    /// Like [`Self::route`] for an operator's URL, which may be a bare path of the only site.
+    pub fn route_visit(&self, host: Option<&str>) -> Option<&Arc<Site>> {
+        match &self.all[..] {
+            [only] if host.is_none() => Some(only),
+            _ => self.route(|| host),
+        }
+    }
+
     /// The sites that also match `host`, which is in lower case, but that [`Self::route`] passes over.
     pub(crate) fn list_shadowed(&self, host: &str) -> Vec<&Arc<Site>> {
         let Some(serving) = self.route(|| Some(host)) else { return Vec::new() };

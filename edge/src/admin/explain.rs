@@ -59,7 +59,7 @@ const DATE_PRECISION_SECS: u64 = 1;
 /// Explains how the edge handles `probe`. `None`: no site has its host.
 pub(crate) async fn explain(edge: &Edge, probe: &mut ProbeRequest) -> Option<Explanation> {
     let sites = edge.sites.load_full();
-    let site = sites.route(|| host::host(&probe.target, &probe.headers))?;
+    let site = sites.route_visit(host::host(&probe.target, &probe.headers))?;
     let mut resolved = resolve_url(edge, &sites, site, probe).await?;
     let decided_by_rule = resolved.find_rule_decision();
     let probe = &*probe;

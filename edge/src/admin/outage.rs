@@ -80,7 +80,7 @@ fn sign_rehearsal(edge: &Edge, request: &RehearsalRequest) -> Result<Rehearsal, 
     let target = parse_target(&request.url).map_err(bad_request)?;
     let sites = edge.sites.load();
     let headers = HeaderMap::new();
-    let site = sites.route(|| host::host(&target, &headers)).ok_or_else(|| {
+    let site = sites.route_visit(host::host(&target, &headers)).ok_or_else(|| {
         (StatusCode::NOT_FOUND, "not_found", format!("no site has the host of {}", request.url))
     })?;
     let expires = unix_time(edge.clock.now().wall).as_secs() + seconds;
@@ -174,7 +174,7 @@ impl OutageContext<'_> {
     ) -> Result<Verdict, Reason> {
         let Self { edge, query, sites, headers, .. } = self;
         let mut target = parse_target(url).map_err(|_invalid| Reason::InvalidUrl)?;
-        let routed = || sites.route(|| host::host(&target, headers));
+        let routed = || sites.route_visit(host::host(&target, headers));
         let site = self.site.as_ref().or_else(routed).ok_or(Reason::UnknownSite)?;
         let default_host =
             || edge.site_host.as_deref().or(site.first_host()).and_then(host::without_port);

@@ -83,7 +83,7 @@ pub(crate) fn resolve_seed_url(
         return Err(permanent_failure("ambiguous path: never cached"));
     }
     let sites = core.edge.sites.load_full();
-    let Some(site) = sites.route(|| target.host()) else {
+    let Some(site) = sites.route_visit(target.host()) else {
         return Err(permanent_failure("no site here has this host"));
     };
     let mut target = without_signature(site, &target).unwrap_or(target);

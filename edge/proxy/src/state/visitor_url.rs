@@ -97,11 +97,11 @@ impl Edge {
         lacks_port.then(|| format!("{host}{port}"))
     }
 
-    /// The host that most visitors use, if the site's responses depend on it.
+    /// The host that most visitors use, if the site or its responses depend on it.
     fn find_usual_host<'a>(&'a self, site: &'a Site) -> Option<&'a str> {
         let own = self.site_host.as_deref().filter(|_| site.config.default);
         let usual = site.default_host.as_deref().or(own).or_else(|| site.first_host());
-        usual.filter(|_| site.preserve_host)
+        usual.filter(|_| site.preserve_host || !site.config.default)
     }
 }
 

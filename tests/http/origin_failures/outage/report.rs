@@ -7,7 +7,9 @@ use meridian_tests::client::{Client, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Script, ScriptedOrigin, status};
 use meridian_tests::size::choose_size;
+use meridian_tests::traffic::read_traffic;
 use meridian_tests::variant::keep_clients_on_http;
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -170,6 +172,31 @@ async fn verdicts_name_the_time_the_reason_and_the_fix() {
     }
     assert_eq!(post(&edge, "/v1/outage", json!({ "urls": vec!["/"; 1_001] })).await.status, 400);
     assert_eq!(post(&edge, "/v1/outage", json!({ "site": "other" })).await.status, 404);
+}
+
+#[tokio::test]
+async fn a_path_means_the_only_site_and_other_hosts_are_no_pages() {
+    keep_clients_on_http();
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(page("page", &[("cache-control", "max-age=60")]));
+    for preserve_host in [false, true] {
+        let edge = EdgeProcess::start(&origin, |edge| {
+            edge.site[0].default = false;
+            edge.site[0].hosts = vec!["shop.example".parse().unwrap()];
+            edge.site[0].preserve_host = preserve_host;
+        })
+        .await;
+        assert_eq!(edge.get_with("/scan", &[("host", "other.example")]).await.status, 421);
+        edge.get_with("/a", &[("host", "shop.example")]).await;
+        let verdicts = query(&edge, json!({ "urls": ["/a", "http://other.example/a"] })).await;
+        assert_eq!([&verdicts[0]["reason"], &verdicts[1]["reason"]], ["fresh", "unknown-site"]);
+        let rows = eventually("the request is in the top list", WAIT_TIMEOUT, async || {
+            let rows = read_traffic(edge.admin(), "").await["top"]["requests"].take();
+            rows.to_string().contains("shop.example/a").then_some(rows)
+        })
+        .await;
+        assert_eq!(rows.as_array().unwrap().len(), 1, "{rows}");
+    }
 }
 
 #[tokio::test]

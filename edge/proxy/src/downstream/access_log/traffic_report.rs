@@ -59,7 +59,8 @@ pub(super) fn report_request(sample: &TrafficSample, view: &EntryView<'_>, extra
     if view.text(TextField::Path) == b"*" {
         return; // other nodes probe this edge with `OPTIONS *`
     }
-    if sample.weight > 0 {
+    // Scanners send unknown hosts, which must not pass for pages that an outage would lose.
+    if sample.weight > 0 && !view.text(TextField::Site).is_empty() {
         let handling = classify_request(view, extras);
         add_to_targets(sample, view, extras, handling);
         add_to_top_lists(sample, view);
