@@ -27,6 +27,9 @@ use crate::site_host::complete_url;
 /// Timeout for the long top lists of an outage report.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Rows of each top list, unless the query has `top`.
+const DEFAULT_ROWS: usize = 20;
+
 /// Max lines in one response of the tail. Older lines are reported as lost.
 const MAX_LINES: usize = 500;
 
@@ -52,15 +55,16 @@ pub(crate) async fn fetch_report(nodes: &Nodes, query: &str) -> Result<Report, P
     for (name, value) in parameters.iter().filter(|(name, _)| **name != "site") {
         value.parse::<u16>().map_err(|error| bad_query(format!("{name}={value}: {error}")))?;
     }
+    let rows = parameters.get("top").and_then(|rows| rows.parse().ok()).unwrap_or(DEFAULT_ROWS);
     parameters.insert("since", "change".to_owned());
     let edges = nodes.connect_edges(Scope::Operate);
-    let report = traffic::fetch_report(&edges, &parameters).await;
+    let report = traffic::fetch_report(&edges, &parameters, rows).await;
     // Edges include the data that the advice is based on only if the query names a site.
     let Some(site) = report.find_only_site().filter(|_| report.site.is_none()) else {
         return Ok(report);
     };
     parameters.insert("site", site);
-    Ok(traffic::fetch_report(&edges, &parameters).await)
+    Ok(traffic::fetch_report(&edges, &parameters, rows).await)
 }
 
 pub(crate) async fn fetch_series(

@@ -244,7 +244,7 @@ pub(crate) static ROUTES: &[Route] = &[
         )
         .parameters(&[
             Parameter::query("site", "Default: the only site with traffic, or else all sites"),
-            Parameter::query("top", "The number of rows of each top list from each edge"),
+            Parameter::query("top", "The number of rows of each top list"),
             Parameter::query("minutes", "The length of the history, up to 1440"),
         ])
         .returns::<Report>(),

@@ -101,12 +101,22 @@ impl Report {
     }
 }
 
-/// The traffic of all `edges`. `parameters` are those of their `/v1/traffic`.
-pub async fn fetch_report(edges: &[Edge], parameters: &Parameters<'_>) -> Report {
-    let target = build_target("/v1/traffic", parameters);
+/// Min rows of each edge's top lists, because the first of a merged list may rank low at every
+/// single edge. This is all that an edge tracks by default.
+const MIN_ROWS_PER_EDGE: usize = 1_024;
+
+/// The traffic of all `edges`, with `rows` rows in each top list. `parameters` are the others of
+/// their `/v1/traffic`.
+pub async fn fetch_report(edges: &[Edge], parameters: &Parameters<'_>, rows: usize) -> Report {
+    let rows_per_edge = if rows == 0 { 0 } else { rows.max(MIN_ROWS_PER_EDGE) };
+    let mut parameters = parameters.clone();
+    parameters.insert("top", rows_per_edge.to_string());
+    let target = build_target("/v1/traffic", &parameters);
     let responses = call_edges(edges, |edge| edge.api.get(&target)).await;
     let responses = responses.into_iter().map(|(edge, it)| (edge, it.map_err(|it| it.to_string())));
-    merge(responses.collect(), parameters.get("site").map(String::as_str))
+    let mut report = merge(responses.collect(), parameters.get("site").map(String::as_str));
+    report.top.values_mut().for_each(|list| list.truncate(rows));
+    report
 }
 
 /// Merges the responses of the named `edges` to a query about `site`, or about all sites.

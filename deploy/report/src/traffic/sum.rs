@@ -89,19 +89,17 @@ fn average_memory_gain(edges: &[EdgeTraffic]) -> Option<f64> {
     Some(gains.reduce(|sum, gain| sum + gain)? / requests.max(1) as f64)
 }
 
-/// Merges one top list of all edges, truncated to the length of the longest input list.
+/// Merges one top list of all edges, in their order: by the guaranteed value.
 fn add_top_rows(edges: &[EdgeTraffic], list: TopList) -> Vec<TopRow> {
-    let lists = || edges.iter().filter_map(|edge| edge.top.get(&list));
     let mut sums = BTreeMap::new();
-    for row in lists().flatten() {
+    for row in edges.iter().filter_map(|edge| edge.top.get(&list)).flatten() {
         let empty = || TopRow { name: row.name.clone(), value: 0, error: 0 };
         let sum = sums.entry(&row.name).or_insert_with(empty);
         sum.value += row.value;
         sum.error += row.error;
     }
     let mut rows: Vec<TopRow> = sums.into_values().collect();
-    rows.sort_by_key(|row| Reverse(row.value));
-    rows.truncate(lists().map(Vec::len).max().unwrap_or_default());
+    rows.sort_by_key(|row| Reverse(row.value.saturating_sub(row.error)));
     rows
 }
 

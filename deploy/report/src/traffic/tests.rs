@@ -96,7 +96,7 @@ fn adds_top_lists_and_minutes() {
             },
         );
     let report = merge_edges(&[&one, &other]);
-    assert_eq!(report.top[&TopList::Misses], [row("b", 12, 2), row("a", 9, 1)]);
+    assert_eq!(report.top[&TopList::Misses], [row("b", 12, 2), row("a", 9, 1), row("c", 7, 0)]);
     assert_eq!(report.minutes, [minute(0, 1), minute(60, 1), minute(120, 4)]);
 }
 

@@ -94,20 +94,45 @@ pub(super) async fn fetch_report(
 }
 
 async fn query_edges(edges: &[Edge], site: Option<&str>, rows: usize) -> Report {
-    let mut parameters = Parameters::from([("top", rows.to_string()), ("minutes", "0".to_owned())]);
+    let mut parameters = Parameters::from([("minutes", "0".to_owned())]);
     parameters.extend(site.map(|site| ("site", site.to_owned())));
     parameters.extend((rows == 0).then(|| ("since", "change".to_owned())));
-    traffic::fetch_report(edges, &parameters).await
+    traffic::fetch_report(edges, &parameters, rows).await
 }
 
 #[cfg(test)]
 mod tests {
-    use meridian_control_wire::traffic::EdgeTraffic;
+    use meridian_control_wire::traffic::{EdgeTraffic, TopList, TopRow};
     use meridian_report::client::Client;
     use serde_json::json;
 
     use super::*;
     use crate::scripted::{Reaction, Scripted, ok};
+
+    #[tokio::test]
+    async fn top_lists_are_cut_only_after_they_are_merged() {
+        let mut listeners = Vec::new();
+        for own in ["a", "b"] {
+            let rows = [(own, 5), ("shared", 4)].map(|(name, value)| TopRow {
+                name: name.to_owned(),
+                value,
+                error: 0,
+            });
+            let top = [(TopList::Misses, rows.into())].into();
+            listeners.push(
+                Scripted::start([ok(json!(EdgeTraffic { top, ..Default::default() }))]).await,
+            );
+        }
+        let edges = Vec::from_iter(listeners.iter().map(|listener| Edge {
+            name: listener.url().to_string(),
+            region: "fra".to_owned(),
+            api: Client::for_edge(listener.url(), None).unwrap(),
+        }));
+        let report = fetch_report(&edges, None, 1).await.unwrap();
+        let first = TopRow { name: "shared".to_owned(), value: 8, error: 0 };
+        assert_eq!(report.top[&TopList::Misses], [first]);
+        assert!(listeners[0].requests()[0].contains("top=1024"), "{:?}", listeners[0].requests());
+    }
 
     #[tokio::test]
     async fn names_failed_edges_and_unknown_sites() {

@@ -12,20 +12,15 @@ use crate::numbers::{format_micros, format_size};
 use crate::output::{Format, write_result};
 use crate::table::Table;
 
-/// Min rows to request from each edge, because a row of the merged list may rank lower at a single
-/// edge.
-const MIN_ROWS_PER_EDGE: usize = 100;
-
 pub(super) async fn print_top(args: &TopArgs) -> Result<(), CommandError> {
     let source = &args.source;
     let list = TopList::from(args.by);
     let count = args.rows.get().into();
     let edges = find_edges(&source.single, &source.target).await?;
     let site = source.site.as_ref().map(SiteName::as_str);
-    let mut report = fetch_report(&edges, site, MIN_ROWS_PER_EDGE.max(count)).await?;
+    let mut report = fetch_report(&edges, site, count).await?;
     warn_of_edges(&report.unreachable);
-    let mut rows = report.top.remove(&list).unwrap_or_default();
-    rows.truncate(count);
+    let rows = report.top.remove(&list).unwrap_or_default();
     let result = json!({
         "site": site, "by": list, "since": report.since, "edges": report.edges,
         "unreachable": report.unreachable, "rows": rows,
