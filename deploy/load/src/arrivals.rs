@@ -55,7 +55,7 @@ struct Server {
 
 fn build_servers(endpoints: &[Endpoint]) -> Result<Vec<Server>, LoadError> {
     let server = |endpoint: &Endpoint| {
-        let host = HeaderValue::try_from(endpoint.address());
+        let host = HeaderValue::try_from(endpoint.host());
         let host = host.map_err(|error| LoadError::Options { rule: error.to_string() })?;
         Ok(Server { endpoint: endpoint.clone(), host, idle: Vec::new() })
     };

@@ -445,7 +445,7 @@ async fn fetch_once(
     timeout: Duration,
     credentials: Option<&HeaderValue>,
 ) -> Result<(StatusCode, Vec<u8>), String> {
-    let host = HeaderValue::try_from(server.address()).map_err(|error| error.to_string())?;
+    let host = HeaderValue::try_from(server.host()).map_err(|error| error.to_string())?;
     let mut body = Vec::new();
     let mut is_too_long = false;
     let collect = |chunk: &[u8]| {

@@ -30,9 +30,15 @@ impl PartialEq for Endpoint {
 impl Eq for Endpoint {}
 
 impl Endpoint {
-    /// `host:port`, for connecting and as `Host`.
+    /// `host:port`, for connecting.
     pub fn address(&self) -> &str {
         &self.address
+    }
+
+    /// The `Host` that a browser sends. With a default port, it would have its own cached responses.
+    pub(crate) fn host(&self) -> &str {
+        let default_port = if self.tls.is_some() { ":443" } else { ":80" };
+        self.address.strip_suffix(default_port).unwrap_or(&self.address)
     }
 
     /// Sends `token` if this admin listener requires one.
@@ -100,6 +106,19 @@ impl fmt::Display for Endpoint {
 #[cfg(test)]
 mod tests {
     use super::Endpoint;
+
+    #[test]
+    fn the_host_has_no_default_port() {
+        let rows = [
+            ("https://edge", "edge"),
+            ("http://edge:80", "edge"),
+            ("http://edge:443", "edge:443"),
+            ("https://[::1]:8443", "[::1]:8443"),
+        ];
+        for (text, want) in rows {
+            assert_eq!(text.parse::<Endpoint>().unwrap().host(), want, "{text}");
+        }
+    }
 
     #[test]
     fn endpoints_are_urls_without_a_path() {

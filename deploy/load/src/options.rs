@@ -337,7 +337,7 @@ impl Options {
             self.regions.iter().flat_map(|region| &region.edges).next().map(|edge| &edge.url);
         let host = self.host.as_deref().or(self.default_host.as_deref());
         let scheme = if edge.is_some_and(|url| url.tls().is_some()) { "https" } else { "http" };
-        (scheme, host.or(edge.map(Endpoint::address)).unwrap_or_default())
+        (scheme, host.or(edge.map(Endpoint::host)).unwrap_or_default())
     }
 
     /// Checks for contradictions before anything is opened.

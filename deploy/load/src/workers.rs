@@ -218,7 +218,7 @@ impl Worker {
     ) -> Result<Self, LoadError> {
         let client = |(index, edge): (usize, &crate::options::EdgeTarget)| {
             let host = options.host.as_deref().or(options.default_host.as_deref());
-            let host = host.unwrap_or_else(|| edge.url.address());
+            let host = host.unwrap_or_else(|| edge.url.host());
             let bad_host = || LoadError::options(format!("host {host:?} cannot be sent"));
             let value = HeaderValue::try_from(host).ok().ok_or_else(bad_host)?;
             match connections.and_then(|connections| connections.get(index)) {

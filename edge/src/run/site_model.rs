@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use http::header::{CACHE_CONTROL, ETAG, HOST};
+use http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, HOST};
 use http::{HeaderMap, HeaderValue, StatusCode, Uri};
 use meridian_config::edge::Site as SiteConfig;
 use meridian_edge_base::message::destination::Destination;
@@ -50,9 +50,14 @@ impl SiteModel {
     }
 
     /// Evaluates a GET for `uri` without cookies. The origin answers 200 with an `ETag`, and with
-    /// this `max-age` if there is one. Otherwise, a rule that replaces `no-cache` or `max-age=0`
+    /// this `content_type` and `max-age` if there are any. Otherwise, a rule that replaces `no-cache` or `max-age=0`
     /// shows that the origin sends those.
-    pub fn predict(&self, uri: &Uri, max_age: Option<Duration>) -> CachePrediction {
+    pub fn predict(
+        &self,
+        uri: &Uri,
+        content_type: Option<&HeaderValue>,
+        max_age: Option<Duration>,
+    ) -> CachePrediction {
         let site = &self.site;
         let sent = Destination::resolve(uri);
         let input = &PlanInput::for_get(&sent, &self.request_headers, &Visitor::UNKNOWN);
@@ -64,8 +69,8 @@ impl SiteModel {
         let is_bypassed = site.rules.bypasses(matched) || Destination::resolve(url).is_ambiguous();
         let target = &Destination::resolve(url).format_target();
         let judge = |directives: Option<&str>| {
-            let response =
-                ResponseView { status: StatusCode::OK, headers: &build_headers(directives) };
+            let response_headers = build_headers(content_type, directives);
+            let response = ResponseView { status: StatusCode::OK, headers: &response_headers };
             let head = predict_head(site, matched, target, headers, &response, &times);
             head.ok().filter(|_| !is_bypassed)
         };
@@ -113,10 +118,12 @@ impl SiteModel {
     }
 }
 
-fn build_headers(directives: Option<&str>) -> HeaderMap {
+fn build_headers(content_type: Option<&HeaderValue>, directives: Option<&str>) -> HeaderMap {
     let value = directives.and_then(|text| HeaderValue::from_str(text).ok());
     let cache_control = value.map(|value| (CACHE_CONTROL, value));
-    [(ETAG, HeaderValue::from_static("\"1\""))].into_iter().chain(cache_control).collect()
+    let content_type = content_type.map(|value| (CONTENT_TYPE, value.clone()));
+    let etag = (ETAG, HeaderValue::from_static("\"1\""));
+    [etag].into_iter().chain(cache_control).chain(content_type).collect()
 }
 
 #[cfg(test)]
@@ -155,7 +162,8 @@ mod tests {
         for (path, max_age, ttl) in
             [("/static/a", None, 60), ("/static/a", Some(5), 5), ("/", None, 0)]
         {
-            let found = model.predict(&path.parse().unwrap(), max_age.map(Duration::from_secs));
+            let found =
+                model.predict(&path.parse().unwrap(), None, max_age.map(Duration::from_secs));
             assert_eq!(found.ttl, Some(Duration::from_secs(ttl)), "{path} {max_age:?}");
         }
     }
@@ -164,7 +172,7 @@ mod tests {
     fn rules_decide_keys_and_ttls() {
         let model = SiteModel::new(&toml::from_str(SITE).unwrap());
         let predict = |path: &str, max_age: Option<u64>| {
-            model.predict(&path.parse().unwrap(), max_age.map(Duration::from_secs))
+            model.predict(&path.parse().unwrap(), None, max_age.map(Duration::from_secs))
         };
         let rows = [
             ("/", None, Some(5), 0),

@@ -114,7 +114,7 @@ impl<'a> TtlSources<'a> {
             Some(_) => &[
                 "the site's rules decide cache keys, TTLs and what is cacheable",
                 "a rule for responses with no-cache or max-age=0 covers all its URLs that have no other TTL",
-                "rules see only the URL, and take each response for a page",
+                "rules see only the URL, whose extension tells pages from assets and data",
                 "redirects, access rules and functions are not simulated",
             ],
             None => {

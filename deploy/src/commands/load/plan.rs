@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::HeaderValue;
 use http::uri::{Authority, PathAndQuery};
 use indicatif::ProgressBar;
 use meridian_config::edge::{RangeFill, Site};
@@ -15,6 +16,7 @@ use meridian_load::plan::results::{Plan, Unit};
 use meridian_load::plan::{MemoryList, MemorySize, Options, Scope, plan_capacity};
 use meridian_load::policies::Policy;
 use meridian_load::slices::Slicing;
+use meridian_origin::media::content_type;
 
 use crate::cli::load::LoadPlanArgs;
 use crate::error::CommandError;
@@ -66,6 +68,14 @@ pub(super) fn build_plan(args: &LoadPlanArgs) -> Result<Plan, CommandError> {
     }
 }
 
+/// Logs have no `Content-Type`. `None`: the extension does not show it, so it is taken for a page.
+fn guess_content_type(path: &str) -> Option<HeaderValue> {
+    let (_, extension) = path.rsplit_once('.')?;
+    let is_program = ["asp", "aspx", "cgi", "php", "pl"].contains(&extension);
+    let guess = content_type(path, b"", 0);
+    (!is_program && guess != "application/octet-stream").then_some(guess)
+}
+
 /// The rules of a site, as an edge evaluates them.
 struct EdgeRules {
     model: SiteModel,
@@ -90,8 +100,9 @@ impl SiteRules for EdgeRules {
             hosts.is_empty() || hosts.iter().any(|pattern| pattern.matches(host.host()))
         });
         let url = own.and_then(|host| format!("https://{host}{path}").parse().ok());
+        let url = url.unwrap_or_else(|| path.clone().into());
         let CachePrediction { mut key, ttl, stale_while_revalidate } =
-            self.model.predict(&url.unwrap_or_else(|| path.clone().into()), max_age);
+            self.model.predict(&url, guess_content_type(path.path()).as_ref(), max_age);
         // Any other host is taken for another site with the same rules.
         if let Some(host) = host.filter(|_| own.is_none() || self.separates_hosts()) {
             key = format!("{host} {key}");
@@ -113,6 +124,31 @@ impl SiteRules for EdgeRules {
             RangeFill::Slices => Slicing { above: 0, size, skip },
             // Small slices come close to fetching only the range.
             RangeFill::Pass => Slicing { above: 0, size: 16 << 10, skip },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rule_for_pages_gives_other_files_no_ttl() {
+        let site = "name = 'a'\norigins = []\n[[rule]]\nwhen.kind = ['page']\ndefault_ttl = '5m'\n\
+                    [[rule]]\nwhen.kind = ['asset']\nttl = '1m'";
+        let site: Site = toml::from_str(site).unwrap();
+        let rules = EdgeRules { model: SiteModel::new(&site), site };
+        let rows = [
+            ("/", 300),
+            ("/v1.2/about", 300),
+            ("/index.php?file=a.png", 300),
+            ("/a.html", 300),
+            ("/a.png?v=2", 60),
+            ("/a.json", 0),
+        ];
+        for (path, seconds) in rows {
+            let ttl = rules.predict(None, &path.parse().unwrap(), None).ttl;
+            assert_eq!(ttl, Some(Duration::from_secs(seconds)), "{path}");
         }
     }
 }
