@@ -155,6 +155,30 @@ async fn pages_are_cached_only_for_guests_and_only_where_they_are_stable() {
 }
 
 #[tokio::test]
+async fn a_page_that_repeats_a_header_is_cached_only_with_vary() {
+    let origin = ScriptedOrigin::start().await;
+    let names = ["referer", "accept-language", "user-agent"];
+    for name in names {
+        let repeat = move |seen: &ReceivedRequest| page(seen.header(name).unwrap_or("").to_owned());
+        origin.script_fn(&format!("/{name}/page"), repeat);
+    }
+    origin.script_fn("/varied/page", |seen| {
+        page(seen.header("accept-language").unwrap_or("").to_owned())
+            .header("vary", "accept-language")
+    });
+    let paths = ["/referer/page", "/accept-language/page", "/user-agent/page", "/varied/page"];
+    let tuned = tune(&origin, &paths.map(|path| (path, "")), "").await;
+    let edge = start_edge(&origin, &tuned.file).await;
+
+    for (name, path) in names.into_iter().zip(paths) {
+        for guest in ["first", "second"] {
+            assert_eq!(edge.get_with(path, &[(name, guest)]).await.text(), guest, "{tuned:?}");
+        }
+    }
+    wait_for_hit(&edge, "/varied/page", &[]).await;
+}
+
+#[tokio::test]
 async fn a_rule_that_gains_nothing_is_left_out() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/", page("home").header("cache-control", "no-store"));

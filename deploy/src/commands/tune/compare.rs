@@ -42,7 +42,7 @@ pub(super) enum Finding {
     Personal,
     /// A guest got a redirect or an error.
     Refused,
-    /// Two guests got different bodies.
+    /// Two guests, who differ in what the cache key lacks, got different bodies.
     Unstable,
     /// The URL of a page also returns another format, without `Vary: Accept`.
     Negotiated,
@@ -209,6 +209,7 @@ async fn compare_url(
     if first.status != StatusCode::OK {
         return Some(resource);
     }
+    guest.change_browser(|name| !varies_by(&first.headers, name.as_str()));
     let second = guest.fetch().await?;
     resource.finding = Finding::Same;
     if second.status != first.status || second.body_hash != first.body_hash {

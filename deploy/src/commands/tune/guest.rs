@@ -4,8 +4,8 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{CONTENT_ENCODING, RANGE};
-use http::{HeaderMap, Request, StatusCode};
+use http::header::{ACCEPT_LANGUAGE, CONTENT_ENCODING, HOST, RANGE, REFERER, USER_AGENT};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use meridian_control_client::client::ApiClient;
 use meridian_control_node::sys;
@@ -17,6 +17,10 @@ use tokio::time::timeout;
 /// A larger response is not compared.
 const MAX_BODY: usize = 32 << 20;
 const TIMEOUT: Duration = Duration::from_secs(30);
+
+const LANGUAGES: [&str; 7] = ["de", "fr", "es", "ru", "zh", "ja", "en"];
+const PHONE: &str = "Mozilla/5.0 (iPhone; CPU iPhone OS 18_0 like Mac OS X) AppleWebKit/605.1.15 \
+                     (KHTML, like Gecko) Version/18.0 Mobile/15E148 Safari/604.1";
 
 pub(super) struct Guest<'c> {
     client: &'c ApiClient,
@@ -39,6 +43,25 @@ impl<'c> Guest<'c> {
             }
         }
         Self { client, target: exchange.target.clone(), headers }
+    }
+
+    /// Becomes a guest with another device, language and previous page, as far as `may_change`
+    /// allows. A login form may repeat the `Referer`, which must not reach the next guest.
+    pub(super) fn change_browser(&mut self, may_change: impl Fn(&HeaderName) -> bool) {
+        let read =
+            |name| self.headers.get(name).and_then(|it| it.to_str().ok()).unwrap_or_default();
+        let other_languages =
+            LANGUAGES.into_iter().filter(|it| !read(ACCEPT_LANGUAGE).contains(it));
+        let changes = [
+            (REFERER, format!("http://{}/another-page?of=another-guest", read(HOST))),
+            (ACCEPT_LANGUAGE, Vec::from_iter(other_languages).join(",")),
+            (USER_AGENT, PHONE.to_owned()),
+        ];
+        for (name, text) in changes {
+            if let Some(value) = HeaderValue::try_from(text).ok().filter(|_| may_change(&name)) {
+                self.headers.insert(name, value);
+            }
+        }
     }
 
     /// `None`: the origin has failed, or its response is too large.

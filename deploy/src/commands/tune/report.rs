@@ -84,7 +84,7 @@ impl Cause {
             Self::Authorization => "Requests with Authorization",
             Self::Data => "Data, such as JSON",
             Self::Personal => "Responses that were only for you",
-            Self::Unstable => "Responses that differ each time",
+            Self::Unstable => "Responses that differ between guests",
             Self::Negotiated => "Pages whose URL also returns JSON",
             Self::Forbidden => "The same for guests, but marked private or no-store",
             Self::SetCookie => "Pages that give each guest a cookie",
