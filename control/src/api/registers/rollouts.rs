@@ -80,7 +80,7 @@ pub(in crate::api) const ABORT: Route = Route {
         "POST",
         "/v1/sites/{name}/rollout/abort",
         CONFIG,
-        "Ends a rollout, and purges the site in its regions",
+        "Ends a rollout, and purges the paths that it has changed in its regions",
     )
     .takes::<AbortRequest>()
     .returns::<RolloutStatus>(),
