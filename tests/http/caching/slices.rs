@@ -165,14 +165,18 @@ async fn a_download_that_begins_after_a_change_gets_the_new_file() {
     let (old, new) = (bytes(SLICE * 4, 1), bytes(SLICE * 4, 2));
     let file = File::at(&origin, "/a", old.clone(), "\"v1\"");
     let edge = EdgeProcess::start(&origin, slices).await;
-    range(&edge, "/a", "0-9").await;
+    let cache_first_slice = async |path| {
+        let is_hit = async || range(&edge, path, "0-9").await.is_hit().then_some(());
+        eventually("the first slice is cached", WAIT_TIMEOUT, is_hit).await;
+    };
+    cache_first_slice("/a").await;
     file.becomes(new.clone(), "\"v2\"");
     // The first slice is stored and fresh; the second belongs to another representation.
     assert!(edge.get("/a").await.body == new);
 
     // The client has the start of the new version from elsewhere.
     let file = File::at(&origin, "/resumed", old.clone(), "\"v1\"");
-    range(&edge, "/resumed", "0-9").await;
+    cache_first_slice("/resumed").await;
     file.becomes(new.clone(), "\"v2\"");
     let headers = [("range", "bytes=200000-"), ("if-range", "\"v2\"")];
     let reply = edge.get_with("/resumed", &headers).await;

@@ -642,6 +642,7 @@ async fn a_path_of_the_origin_cannot_become_another_host() {
 
 #[tokio::test]
 async fn a_browser_gets_a_page_when_the_origin_is_gone_and_a_program_json() {
+    keep_origins_direct();
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a"));
     let closed = reserve_port();

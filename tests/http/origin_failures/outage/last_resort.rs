@@ -87,6 +87,8 @@ async fn personal_responses_are_never_kept() {
         let path = format!("/{index}");
         origin.script(&path, page("anna", response));
         assert_eq!(get_with(&edge, &path, request).await.text(), "anna");
+        let is_idle = async || (edge.metric("edge_fetches").await == 0.0).then_some(());
+        eventually("the guest check has ended", WAIT_TIMEOUT, is_idle).await;
         origin.script(&path, status(500));
         assert_eq!(edge.get(&path).await.text() == "anna", is_kept, "{request:?} {response:?}");
     }
