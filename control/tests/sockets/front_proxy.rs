@@ -306,18 +306,17 @@ async fn repeats_only_safe_requests_at_the_next_edge() {
     assert_eq!((answer.status, answer.header("x-edge")), (200, other.name));
 
     let asked = other.asked();
-    for (method, body) in [("POST", ""), ("POST", "order"), ("PUT", "whole")] {
+    for (method, body) in [("POST", ""), ("POST", "order"), ("PUT", "whole"), ("DELETE", "")] {
         let answer = ask(stage.site, method, "/a").body(body).send().await;
         assert_eq!((answer.status, answer.code().as_str()), (502, "upstream_unreachable"));
     }
     assert_eq!(other.asked(), asked, "nothing of it was repeated");
-    assert!(ask(stage.site, "DELETE", "/a").send().await.status == 200, "without a body");
 
     other.breaks.store(true, Ordering::Relaxed);
     assert_eq!(get().await.code(), "upstream_unreachable");
     let count = async |name: &str| metric(stage.door.admin, name).await;
-    assert_eq!(count(r#"front_site_requests_total{outcome="failed"}"#).await, 4.0);
-    assert_eq!(count("front_site_retries_total").await, 3.0);
+    assert_eq!(count(r#"front_site_requests_total{outcome="failed"}"#).await, 5.0);
+    assert_eq!(count("front_site_retries_total").await, 2.0);
     stage.end().await;
 }
 
