@@ -78,7 +78,8 @@ async fn a_busy_origin_has_not_vanished() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let edge = EdgeProcess::in_front_of(&listener.local_addr().unwrap().to_string(), |edge| {
         edge.origin[0].connect_timeout = HumanDuration::secs(2);
-        edge.origin[0].retry_buffer = ByteSize::mib(2); // makes the upload repeatable
+        edge.origin[0].retry_buffer = ByteSize::mib(2); // with the key, makes the upload repeatable
+        edge.origin[0].retry.idempotency_keys = true;
     })
     .await;
     // The seconds for which each request stays unread, and its length.
@@ -98,8 +99,9 @@ async fn a_busy_origin_has_not_vanished() {
     };
     let sending = async {
         let url = format!("{}/", edge.url());
+        let key = [("idempotency-key", "\"k\"")];
         for (_, length) in requests {
-            let reply = Client::request(Method::PUT, &url, &[], vec![0; length].into()).await;
+            let reply = Client::request(Method::PUT, &url, &key, vec![0; length].into()).await;
             assert_eq!(reply.status, 204);
         }
     };
