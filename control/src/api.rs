@@ -49,7 +49,7 @@ mod validation;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{Method, Request};
+use http::{HeaderValue, Method, Request};
 use meridian_config::control::consistency::DataClass;
 use meridian_control_node::boxed::BoxFuture;
 use meridian_control_node::generated_token::name_token_file;
@@ -58,6 +58,7 @@ use meridian_control_node::sys;
 use meridian_control_replication::net::replica_client::check_recipient;
 use meridian_control_replication::store::{Barrier, ReadLevel};
 use meridian_control_steering::api_error::ApiError;
+use meridian_control_wire::REPLICA_NAME;
 use meridian_control_wire::endpoint::RouteMatch;
 use meridian_control_wire::join::MEMBERSHIP_WAIT;
 use meridian_control_wire::problem::ErrorCode;
@@ -124,6 +125,11 @@ impl ApiHandler for Api {
             if error_code == Some(ErrorCode::Unauthorized) {
                 let file = context.tokens.find_generated_file();
                 response.headers_mut().extend(name_token_file(file.as_deref()));
+            }
+            if path.starts_with("/v1/edge/")
+                && let Ok(name) = HeaderValue::from_str(config.name.as_str())
+            {
+                response.headers_mut().insert(REPLICA_NAME, name);
             }
             if let Some(mut span) = span {
                 span.record_status(response.status());

@@ -23,7 +23,9 @@ async fn lists_edges_with_their_data() {
     assert_eq!(secret.len(), 64);
 
     let start = now();
-    assert_eq!(ping(replica.address, "fra-1", secret, 1).send().await.status, 200);
+    let pong = ping(replica.address, "fra-1", secret, 1).send().await;
+    assert_eq!(pong.status, 200);
+    assert_eq!(pong.header("meridian-replica"), "control-1");
     let mut edge = replica.edge("fra-1").await.unwrap();
     assert!(u128::from(edge["heard_ms_ago"].as_u64().unwrap()) <= start.elapsed().as_millis());
     edge["heard_ms_ago"] = json!(0);

@@ -104,6 +104,9 @@ use crate::secret::Secret;
 
 pub use crate::observation::EdgeState;
 
+/// The header in which a replica names itself to edges.
+pub const REPLICA_NAME: &str = "meridian-replica";
+
 /// Why a node is refused.
 pub const TOO_OLD: &str = "the node is older than 0.7.0, which is not supported: upgrade it";
 

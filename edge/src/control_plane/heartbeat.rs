@@ -252,7 +252,7 @@ fn invalid_json(error: impl Display) -> ReplicaError {
     ReplicaError::InvalidResponse(error.to_string())
 }
 
-/// Posts to one of this edge's resources, and keeps the connection if it works.
+/// Posts to one of this edge's resources, and keeps the connection if it leads to `replica`.
 async fn post_report(
     replica: &Replica,
     identity: &EdgeCredentials,
@@ -266,7 +266,9 @@ async fn post_report(
     };
     let path = format!("/v1/edge/{}/{resource}", identity.id);
     let (status, body) = conn.post(&path, &identity.secret, report.into()).await?;
-    *connection = Some(conn);
+    if !conn.is_misdirected {
+        *connection = Some(conn);
+    }
     if status.is_success() {
         Ok(body)
     } else {

@@ -411,7 +411,7 @@ impl Registrar {
                     if pong.seeds {
                         self.seeder.wake();
                     }
-                    if pong.counted {
+                    if pong.counted && !connection.is_misdirected {
                         // The next ping is due after `usual`; a heartbeat follows if it is late.
                         let covered_until = Some(sys::now() + usual + usual / 4);
                         heartbeats
@@ -453,6 +453,9 @@ impl Registrar {
             };
             if let Some(index) = heartbeats.replicas.iter().position(is_leader) {
                 return Ok(Some(index));
+            }
+            if connection.is_misdirected {
+                *connection = ReplicaConnection::open(replica).await?;
             }
         }
     }

@@ -13,6 +13,7 @@ use meridian_control_client::client::{self, ApiClient, Connection, read_body};
 use meridian_control_node::identity::Identity;
 use meridian_control_node::sys;
 use meridian_control_tls::node_role::NodeRole;
+use meridian_control_wire::REPLICA_NAME;
 use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::frame::WireError;
 use meridian_control_wire::secret::Secret;
@@ -32,6 +33,8 @@ pub(crate) struct Replica {
     pub(crate) name: String,
     pub(crate) address: String,
     pub(crate) certificate: Identity,
+    /// The names of the edge's other replicas.
+    others: Arc<[NodeName]>,
 }
 
 /// The control replicas, which may change while the edge runs.
@@ -43,12 +46,15 @@ pub(crate) struct ReplicaList {
 
 impl ReplicaList {
     pub(crate) fn load(&self) -> Arc<[Replica]> {
+        let addresses = self.addresses.borrow();
+        let names = || addresses.iter().map(|(name, _)| name);
         let replica = |(name, address): &(NodeName, Address)| Replica {
             name: name.to_string(),
             address: address.to_string(),
             certificate: self.certificate.clone(),
+            others: names().filter(|other| *other != name).cloned().collect(),
         };
-        self.addresses.borrow().iter().map(replica).collect()
+        addresses.iter().map(replica).collect()
     }
 }
 
@@ -118,7 +124,14 @@ pub(crate) fn body_excerpt(body: &[u8]) -> String {
 }
 
 /// One connection to a replica.
-pub(crate) struct ReplicaConnection(Connection);
+pub(crate) struct ReplicaConnection {
+    connection: Connection,
+    others: Arc<[NodeName]>,
+    /// Whether another of the edge's replicas has answered, which has taken over the address. Its
+    /// answers are valid, but the intended replica hears nothing until the edge connects again.
+    /// An unknown name proves nothing, because an edge may call its replicas what it likes.
+    pub(crate) is_misdirected: bool,
+}
 
 /// Deadline of a call that starts now.
 fn call_deadline() -> Instant {
@@ -127,9 +140,10 @@ fn call_deadline() -> Instant {
 
 impl ReplicaConnection {
     pub(crate) async fn open(replica: &Replica) -> Result<Self, ReplicaError> {
-        let Replica { address, certificate, .. } = replica;
+        let Replica { address, certificate, others, .. } = replica;
         let client = ApiClient::with_identity(address, certificate, NodeRole::Control);
-        Ok(Self(client.connect(call_deadline()).await?))
+        let connection = client.connect(call_deadline()).await?;
+        Ok(Self { connection, others: Arc::clone(others), is_misdirected: false })
     }
 
     /// Sends GET for `path`, and reads the complete response.
@@ -140,7 +154,7 @@ impl ReplicaConnection {
     ) -> Result<Response<Bytes>, ReplicaError> {
         let request = Request::get(path).header(AUTHORIZATION, secret).body(Bytes::new());
         let request = request.map_err(|_invalid| ReplicaError::InvalidResponse(path.to_owned()))?;
-        Ok(self.0.call(request, MAX_RESPONSE_SIZE, call_deadline()).await?)
+        Ok(self.connection.call(request, MAX_RESPONSE_SIZE, call_deadline()).await?)
     }
 
     /// Sends `body` with POST and reads the complete response.
@@ -175,7 +189,10 @@ impl ReplicaConnection {
         &mut self,
         request: Request<Bytes>,
     ) -> Result<(StatusCode, Bytes), ReplicaError> {
-        let response = self.0.call(request, MAX_RESPONSE_SIZE, call_deadline()).await?;
+        let response = self.connection.call(request, MAX_RESPONSE_SIZE, call_deadline()).await?;
+        if let Some(name) = response.headers().get(REPLICA_NAME) {
+            self.is_misdirected = self.others.iter().any(|other| name == other.as_str());
+        }
         Ok((response.status(), response.into_body()))
     }
 
@@ -192,7 +209,7 @@ impl ReplicaConnection {
             .optional_header(LAST_EVENT_ID, cursor.map(Cursor::as_str))
             .body(Bytes::new())
             .map_err(|_invalid| ReplicaError::InvalidResponse(path.to_owned()))?;
-        let response = self.0.send(request, call_deadline()).await?;
+        let response = self.connection.send(request, call_deadline()).await?;
         let status = response.status();
         if status == StatusCode::OK {
             return Ok(response.into_body());

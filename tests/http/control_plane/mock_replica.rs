@@ -58,6 +58,10 @@ struct State {
     upto: Mutex<Option<usize>>,
     /// Whether it is down: it does not answer, and connections end.
     down: watch::Sender<bool>,
+    /// The name in the answers on new connections.
+    name: Mutex<&'static str>,
+    /// The path of each answered request, with the name in its answer.
+    answered: Mutex<Vec<(String, &'static str)>>,
 }
 
 impl Replica {
@@ -191,6 +195,20 @@ impl Replica {
         self.state.down.send_replace(is_down);
     }
 
+    /// Answers as `name` on new connections. Open ones keep their name.
+    pub(crate) fn rename(&self, name: &'static str) {
+        *self.state.name.lock().unwrap() = name;
+    }
+
+    /// Waits until it has answered a path that ends with `end` as `name`.
+    pub(crate) async fn answered_as(&self, name: &str, end: &str) {
+        eventually(format!("{name} answers {end}"), WAIT_TIMEOUT, async || {
+            let answered = self.state.answered.lock().unwrap();
+            answered.iter().any(|(path, by)| path.ends_with(end) && *by == name).then_some(())
+        })
+        .await;
+    }
+
     /// Whether its streams stop sending new entries while they stay open.
     pub(crate) fn lag(&self, lags: bool) {
         let upto = lags.then(|| self.state.shared.log.lock().unwrap().len());
@@ -218,6 +236,7 @@ async fn accept(listener: TcpListener, state: Arc<State>, stop: CancellationToke
 
 async fn converse(mut stream: TcpStream, state: &State) -> io::Result<()> {
     let mut unread = Vec::new();
+    let name = *state.name.lock().unwrap();
     loop {
         let end = loop {
             if let Some(end) = unread.windows(4).position(|four| four == b"\r\n\r\n") {
@@ -274,6 +293,8 @@ async fn converse(mut stream: TcpStream, state: &State) -> io::Result<()> {
             }
             other => panic!("{other} is asked for by no edge"),
         };
+        state.answered.lock().unwrap().push((target.to_owned(), name));
+        let answer = answer.replacen("\r\n", &format!("\r\nmeridian-replica: {name}\r\n"), 1);
         stream.write_all(answer.as_bytes()).await?;
     }
 }

@@ -70,6 +70,26 @@ async fn changes_the_replica_with_identity_and_cursor() {
 }
 
 #[tokio::test]
+async fn reconnects_when_another_replica_has_taken_an_address() {
+    let origin = ScriptedOrigin::start().await;
+    let home = tempfile::tempdir().unwrap();
+    let first = Replica::start().await;
+    let second = first.beside().await;
+    first.rename("control-2");
+    second.rename("control-1");
+    second.refuse("/v1/edges", Some((503, "no_quorum"))); // so the pings go to the first
+    let _edge =
+        EdgeProcess::start(&origin, |edge| follow(edge, home.path(), &[&first, &second])).await;
+    first.answered_as("control-2", "/ping").await;
+    second.answered_as("control-1", "/beat").await;
+
+    first.rename("control-1");
+    second.rename("control-2");
+    second.answered_as("control-2", "/beat").await;
+    first.answered_as("control-1", "/ping").await;
+}
+
+#[tokio::test]
 async fn follows_the_replica_that_accepted_its_registration() {
     let origin = ScriptedOrigin::start().await;
     let home = tempfile::tempdir().unwrap();
