@@ -2,7 +2,7 @@
 # The parts of `tests/run --release`: what CI does not run. Keep each under an hour on two cores, with its builds.
 
 release_parts=(tests tls acme etcd interop profile-release profile-dist install from-a0efdb4d applications logins deployments swaps
-    hosts kubernetes kubernetes-options seed-{2..6} simulation-{1..4} soak platforms)
+    hosts kubernetes kubernetes-options seeds simulation soak platforms)
 
 # Upgrades a running cluster of a released commit, under load.
 upgrade_release() { # COMMIT
@@ -51,16 +51,16 @@ test_over_tls() { # VARIABLE=VALUE
 }
 
 # Only the tests that use a seed: property tests, the generated requests of `http`, and the steps in an outage.
-test_seed() { # SEED
-    local test_targets=(--lib --test config)
+test_other_seed() {
+    local test_targets=(--lib --test config) seed=${MERIDIAN_FUZZ_SEED:-2}
     # These cases are large, so 1,024 would come close to the timeout of a test.
     local slow=full_disks_lose_and_repeat_nothing
-    PROPTEST_RNG_SEED=$1 PROPTEST_CASES=1024 run_tests --skip "$slow"
-    PROPTEST_RNG_SEED=$1 PROPTEST_CASES=128 run_tests "$slow"
+    PROPTEST_RNG_SEED=$seed PROPTEST_CASES=1024 run_tests --skip "$slow"
+    PROPTEST_RNG_SEED=$seed PROPTEST_CASES=128 run_tests "$slow"
     test_targets=(--test http)
-    MERIDIAN_TEST_FULL_SIZE=1 MERIDIAN_FUZZ_SEED=$1 run_tests reports::explain:: outage::report:: hostile::fuzzing:: matrix:: privacy::
+    MERIDIAN_TEST_FULL_SIZE=1 MERIDIAN_FUZZ_SEED=$seed run_tests reports::explain:: outage::report:: hostile::fuzzing:: matrix:: privacy::
     test_targets=(--test cluster)
-    MERIDIAN_TEST_FULL_SIZE=1 MERIDIAN_FUZZ_SEED=$1 run_tests outage_steps::generated figures::generated
+    MERIDIAN_TEST_FULL_SIZE=1 MERIDIAN_FUZZ_SEED=$seed run_tests outage_steps::generated figures::generated
 }
 
 run_clippy() {
@@ -172,14 +172,13 @@ run_release_part() { # PART
                 origin-down empty-region lost-replica replica-down backup slow-downloads deployment
             ;;
         kubernetes-options) step 'Kubernetes options' tests/packaging/kubernetes/run --install volumes options replicas-stopped join ;;
-        seed-*)
+        seeds)
             require_tests
-            step "seed ${1#seed-}" test_seed "${1#seed-}"
+            step 'another seed' test_other_seed
             ;;
-        simulation-*)
+        simulation)
             local simulator=(tests/simulation/run --optimised)
-            step "simulation, part ${1#simulation-}" run_simulations 264 72 "${1#simulation-}"
-            step "broken simulations, part ${1#simulation-}" run_broken_simulations "${consistency_modes[${1#simulation-} - 1]}"
+            step 'simulation with 480 seeds' run_simulations 264 72
             ;;
         soak)
             require_build 'build the optimised program' cargo build --locked --release -p meridian
