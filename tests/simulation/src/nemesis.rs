@@ -35,6 +35,8 @@ pub(crate) struct Nemesis {
     /// A replica has forgotten something, or is about to: once in a run, and not if clocks jump. Then
     /// clients wait so long that replicas restart twice, and a key may expire before its answer.
     relapsed: bool,
+    /// Hosts that start in this step. No replica starts on a full disk.
+    starting: Vec<&'static str>,
 }
 
 /// A fault.
@@ -73,6 +75,7 @@ impl Nemesis {
             classes,
             jumped: false,
             relapsed: false,
+            starting: Vec::new(),
         }
     }
 
@@ -83,13 +86,17 @@ impl Nemesis {
         let (due, left) =
             std::mem::take(&mut self.harm).into_iter().partition(|(end, _)| is_over || *end <= now);
         self.harm = left;
+        self.starting.clear();
         for (_, harm) in Vec::from_iter::<Vec<_>>(due) {
             match harm {
                 Harm::Cut(one, other) => sim.repair(one, other),
                 Harm::Slow(one, other) => {
                     sim.set_link_max_message_latency(one, other, LATENCY);
                 }
-                Harm::Dead(host) => sim.bounce(host),
+                Harm::Dead(host) => {
+                    self.starting.push(host);
+                    sim.bounce(host);
+                }
                 Harm::Full(host) => set_full(&self.folder.join(host), false, false),
                 Harm::Swapped => swap_addresses(None),
                 Harm::Relapse(_) if is_over => {}
@@ -205,7 +212,7 @@ impl Nemesis {
         // Replicas may share a disk, and may not see that it fills.
         let (shared, short) = (self.chance.random_bool(0.3), self.chance.random_bool(0.5));
         for host in controls().iter().copied().filter(|host| shared || *host == control) {
-            if !self.is_dead(host) {
+            if !self.is_dead(host) && !self.starting.contains(&host) {
                 recorder.moment(&format!("the disk of {host} is full"));
                 set_full(&self.folder.join(host), true, short);
                 self.harm.push((end, Harm::Full(host)));
