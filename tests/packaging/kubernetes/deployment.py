@@ -7,7 +7,7 @@ import release
 from cluster import IMAGES, create_objects, list_objects
 from commands import run
 from release import CONSOLE, CONTROL, REGIONS, VALUES
-from support import TIME_SCALE, wait_until
+from support import TIME_SCALE
 from traffic import Client
 
 SHOP = "--namespace=shop"
@@ -67,12 +67,7 @@ def check_deployment():
     print("at once:", dict(count_versions(client)))
 
     # The Service leads to the old pod for up to another second. What the edges cached then must not stay.
-    def is_repeated():
-        history = json.loads(run(*CONSOLE, "purge", "history", "--json", CONTROL))
-        return '"soft": true' in json.dumps(history)
-
-    wait_until("the repeated purge", is_repeated, pause=1)
-    run(*CONSOLE, "purge", "--tag=none", "--wait=effective", CONTROL)  # edges apply purges in order
+    release.wait_for_repeated_purge()
     versions = count_versions(client)
     print("after the repetition:", dict(versions))
     assert len(list_objects("pods", SHOP)) == 2, "the old pod must still run"

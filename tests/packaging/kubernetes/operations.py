@@ -39,6 +39,7 @@ def check_install():
     run(*CONSOLE, "explain", "https://shop.example/", CONTROL)
     purge, forward = release.find_commands("Commands and the console").splitlines()
     release.run_shell(purge)
+    release.wait_for_repeated_purge()  # or it would expire the pages of the next step
     tunnel = subprocess.Popen(forward.split(), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     wait_until("the console", lambda: is_listening(("127.0.0.1", 8100)), processes=[tunnel])
     key = {"Authorization": f"Bearer {release.read_secret('console-key')}"}

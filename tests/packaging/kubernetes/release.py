@@ -162,3 +162,13 @@ def keep_pod_logs():
     """The kubelet deletes the log of a pod with the pod."""
     script = "while sleep 5; do cp --recursive --link --no-clobber /var/log/pods/. /var/log/all-pods; done"
     subprocess.Popen(["sh", "-c", script], stderr=subprocess.DEVNULL)
+
+
+def wait_for_repeated_purge():
+    """The chart repeats a purge of everything softly. Returns when the edges have applied that."""
+    def is_repeated():
+        history = json.loads(run(*CONSOLE, "purge", "history", "--json", CONTROL))
+        return '"soft": true' in json.dumps(history)
+
+    wait_until("the repeated purge", is_repeated, pause=1)
+    run(*CONSOLE, "purge", "--tag=none", "--wait=effective", CONTROL)  # edges apply purges in order
