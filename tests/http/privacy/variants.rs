@@ -204,7 +204,8 @@ async fn catches_placeholders_that_a_user_has_cached() {
 #[tokio::test]
 async fn catches_shared_responses_without_a_ttl() {
     let change_site = |site: &mut Site| {
-        replace_rules(site, |_| false, &[Action::Ttl { override_no_store: true }]);
+        let is_removed = |action| matches!(action, Action::Ttl { .. });
+        replace_rules(site, is_removed, &[Action::Ttl { override_no_store: true }]);
     };
     let is_relevant = |_: &Site, case: &Case| case.steps[0].page.cache_control == "no-cache";
     let sabotage = Sabotage { change_site, is_relevant, ..Sabotage::NONE };
