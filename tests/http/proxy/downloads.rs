@@ -40,8 +40,8 @@ async fn half_close(client: &mut TcpStream) {
 }
 
 /// The edge sees progress only when half of these bytes have gone, which must take less than
-/// `send_timeout`.
-#[cfg(target_os = "linux")]
+/// `send_timeout`. The portable code cannot limit them without limiting the rate.
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
 #[tokio::test]
 async fn a_fast_client_has_few_unsent_bytes_when_it_slows_down() {
     let origin = ScriptedOrigin::start().await;
