@@ -72,6 +72,8 @@ pub(crate) struct Context {
     /// Serializes the changes of a site and its history. The locks are sharded by the hash of the
     /// site name.
     pub(crate) site_locks: [tokio::sync::Mutex<()>; 32],
+    /// Held while a site is parsed, which bounds the threads and the memory for that.
+    pub(crate) site_parser: Arc<tokio::sync::Mutex<()>>,
     /// The current stage of each running rollout by site, while this replica is the leader.
     pub(crate) stages: Mutex<BTreeMap<String, StageMonitor>>,
     pub(crate) repeated_purges: RepeatedPurges,

@@ -223,6 +223,7 @@ pub async fn bind(config: Control) -> Result<BoundReplica, RunError> {
         seeds: Mutex::default(),
         limits: Mutex::new(LimitRelay::new(sys::random_u64())),
         site_locks: Default::default(),
+        site_parser: Arc::default(),
         stages: Mutex::default(),
         repeated_purges: RepeatedPurges::default(),
         front_contacts: Mutex::default(),

@@ -128,12 +128,17 @@ pub fn without_defaults(site: &Site) -> Value {
 }
 
 /// Converts a valid `site` from a user to the form in which the control plane stores it.
-pub fn to_stored_site(site: &Value) -> Value {
+/// `parsed` is the same site, and saves parsing its tables again.
+pub fn to_stored_site(site: &Value, parsed: &Site) -> Value {
     let mut site = site.clone();
     mark_rules(&mut site, true);
     // A stored redirect table has one form, which every release reads alike.
     let rules = site.get_mut("rule").and_then(Value::as_array_mut).into_iter().flatten();
     for text in rules.filter_map(|rule| rule.get_mut("redirects")) {
+        let mut tables = parsed.rule.iter().filter_map(|rule| rule.redirects.as_ref());
+        if tables.any(|table| *text == table.as_str()) {
+            continue;
+        }
         if let Some(table) = text.as_str().and_then(|text| text.parse::<RedirectTable>().ok()) {
             *text = table.to_string().into();
         }

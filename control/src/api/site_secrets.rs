@@ -21,7 +21,9 @@ use meridian_control_wire::site_history::HISTORY_PREFIX;
 use serde_json::{Value, json};
 
 use crate::api::consistency::store_error;
-use crate::api::validation::{check_site, check_size, check_value, invalid_site_error};
+use crate::api::validation::{
+    check_site, check_size, check_value, invalid_site_error, run_site_parser,
+};
 use crate::context::Context;
 use crate::reencryption::SITE;
 use crate::site_history::revisions::Revisions;
@@ -58,10 +60,10 @@ impl ValidatedValue {
         let mut value = if is_restored {
             // An earlier release may have accepted what a new site must not have.
             check_size(context, &plaintext)?;
-            parse_site(context, site, &plaintext)?;
+            parse_site(context, site, &plaintext).await?;
             plaintext
         } else {
-            check_site(context, key, &plaintext)?
+            check_site(context, site, plaintext).await?
         };
         if let Some(keyring) = keyring {
             encrypt_secrets(keyring, site, &mut value);
@@ -76,11 +78,17 @@ pub(super) fn is_restore(query: Option<&str>) -> bool {
 }
 
 /// Decrypts and parses a stored site, as edges do.
-pub(super) fn parse_site(context: &Context, name: &str, value: &Value) -> Result<Site, ApiError> {
+pub(super) async fn parse_site(
+    context: &Context,
+    name: &str,
+    value: &Value,
+) -> Result<Site, ApiError> {
     let plaintext = decrypt_secrets(context.keyring.as_deref(), name, value)
-        .map_err(|error| ApiError::new(ErrorCode::InvalidValue, error.to_string()))?;
-    stored_site_from_json(name, &plaintext)
-        .map_err(|errors| invalid_site_error(&format!("{SITE}{name}"), errors))
+        .map_err(|error| ApiError::new(ErrorCode::InvalidValue, error.to_string()))?
+        .into_owned();
+    let (key, name) = (format!("{SITE}{name}"), name.to_owned());
+    let site = run_site_parser(context, move || stored_site_from_json(&name, &plaintext)).await?;
+    site.map_err(|errors| invalid_site_error(&key, errors))
 }
 
 /// The stored site in the register `key`, or all that are in conflict.

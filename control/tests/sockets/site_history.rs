@@ -1,6 +1,8 @@
 //! The history of sites and rollbacks, with every engine.
 
 use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
 
 use meridian_control_wire::frame::Frame;
 use serde_json::{Value, json};
@@ -293,4 +295,40 @@ async fn a_lost_host_is_reported_without_its_revision() {
             replica.stop().await;
         }
     }
+}
+
+/// While all other threads are busy, a request that parses a site waits, and the replica goes on.
+#[test]
+fn sites_are_not_parsed_on_the_thread_that_answers() {
+    const THREADS: usize = 8;
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.max_blocking_threads(THREADS).enable_all().build().unwrap().block_on(async {
+        let replica = Replica::start().await;
+        let at = replica.address;
+        put_site(at, build_site(1)).await;
+        let requests = [
+            (ask(at, "PUT", SITE).body(json!({"value": {"hosts": 1}})), 422),
+            (ask(at, "GET", "/v1/sites/shop/diff"), 200),
+        ];
+        for (request, status) in requests {
+            let release = Arc::new(OnceLock::new());
+            for _ in 0..THREADS {
+                let release = Arc::clone(&release);
+                tokio::task::spawn_blocking(move || *release.wait());
+            }
+            let mut response = pin!(request.bearer(CONFIGURER).send());
+            let send_others = async {
+                for _ in 0..20 {
+                    replica.get("/healthz").await;
+                }
+            };
+            let has_waited = tokio::select! {
+                _ = &mut response => false,
+                () = send_others => true,
+            };
+            release.set(()).unwrap();
+            assert!(has_waited, "{status}");
+            assert_eq!(response.await.status, status);
+        }
+    });
 }

@@ -263,7 +263,8 @@ fn tables_are_rewritten_only_if_a_release_would_misread_them() {
     let plain = "# shop\nVon;Nach\n/a;/b;301\n";
     let rows = [(plain, plain), ("New page,Old page\n/b,/a", "from,to,status\n/a,/b,302\n")];
     for (text, want) in rows {
-        let stored = to_stored_site(&build_site(text));
+        let site = build_site(text);
+        let stored = to_stored_site(&site, &site_from_json("shop", &site).unwrap());
         assert_eq!(stored["rule"][0]["redirects"], want);
     }
 }

@@ -69,13 +69,13 @@ pub(in crate::api) async fn check_write(
     let name = key.strip_prefix(SITE);
     grant.check_site(name)?;
     let (Some(name), Some(_)) = (name, &grant.sites) else { return Ok(()) };
-    let new = parse_site(context, name, value)?;
+    let new = parse_site(context, name, value).await?;
     let stored = read_stored(context, key).await?;
     if stored.is_empty() {
         return Err(grant.deny("it cannot add a site to the control plane").into());
     }
     for old in &stored {
-        if let Some(setting) = find_forbidden_change(&parse_site(context, name, old)?, &new) {
+        if let Some(setting) = find_forbidden_change(&parse_site(context, name, old).await?, &new) {
             return Err(grant.deny(&format!("it cannot change {setting}")).into());
         }
     }

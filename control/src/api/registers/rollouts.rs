@@ -126,9 +126,11 @@ async fn start_rollout(call: Call<'_>) -> Result<ApiResponse, ApiError> {
         return Err(ApiError::new(ErrorCode::BadRequest, detail));
     }
     let current = context.store(DataClass::Config).register(&key).await.map_err(store_error)?;
-    let old = current.as_ref().and_then(|site| site.value.as_ref());
-    let old = old.map(|old| parse_site(context, name, old)).transpose()?;
-    let new = parse_site(context, name, &value)?;
+    let old = match current.as_ref().and_then(|site| site.value.as_ref()) {
+        Some(old) => Some(parse_site(context, name, old).await?),
+        None => None,
+    };
+    let new = parse_site(context, name, &value).await?;
     check_stageable(old.as_ref(), &new)?;
     check_code_exists(context, &new).await?;
     let base = current.map(|site| site.seq);
@@ -292,7 +294,7 @@ async fn format_status(driver: RolloutDriver<'_>) -> Result<ApiResponse, ApiErro
     let mut regions = BTreeMap::new();
     if driver.is_running() {
         let old = driver.read_site().await?.and_then(|old| old.value.clone());
-        diff = diff_sites(context, site, old, driver.stored.value.clone())?;
+        diff = diff_sites(context, site, old, driver.stored.value.clone()).await?;
         rollout.reason = match driver.decide() {
             Decision::Wait(reason) | Decision::RollBack(reason) => reason,
             Decision::Advance => "the stage has passed".to_owned(),

@@ -154,32 +154,34 @@ async fn compare_revisions(call: Call<'_>) -> Result<ApiResponse, ApiError> {
         0 => Ok(None),
         _ => find_record(&all, number).map(Record::parse_value),
     };
-    let diff = diff_sites(context, name, read(from)?, read(to)?)?;
+    let diff = diff_sites(context, name, read(from)?, read(to)?).await?;
     Ok(json(StatusCode::OK, &SiteDiff { from, to, diff }))
 }
 
 /// The diff between two stored values of the site `name`.
-pub(super) fn diff_sites(
+pub(super) async fn diff_sites(
     context: &Context,
     name: &str,
     old: Option<Value>,
     new: Option<Value>,
 ) -> Result<String, ApiError> {
     let mut secrets = HashMap::new();
-    let mut print = |value| format_revision(context, name, value, &mut secrets);
-    Ok(format_diff(&print(old)?, &print(new)?))
+    let old = format_revision(context, name, old, &mut secrets).await?;
+    let new = format_revision(context, name, new, &mut secrets).await?;
+    Ok(format_diff(&old, &new))
 }
 
 /// Formats a revision as a site file. Each secret is replaced by its number in `secrets`, so a diff
 /// shows only whether it has changed.
-fn format_revision(
+async fn format_revision(
     context: &Context,
     name: &str,
     value: Option<Value>,
     secrets: &mut HashMap<String, usize>,
 ) -> Result<String, ApiError> {
     let Some(value) = value else { return Ok(String::new()) };
-    let mut site = parse_site(context, name, &value).map_or(value, |site| without_defaults(&site));
+    let mut site =
+        parse_site(context, name, &value).await.map_or(value, |site| without_defaults(&site));
     let Ok(()) = replace_secrets::<!>(&mut site, &mut |path, text| {
         let next = secrets.len() + 1;
         Ok(Some(format!("(secret {})", secrets.entry(format!("{path} {text}")).or_insert(next))))
@@ -252,7 +254,7 @@ async fn restore_revision(
             ApiError::new(ErrorCode::BadRequest, detail)
         },
     )?;
-    let site = parse_site(context, name, &value)?;
+    let site = parse_site(context, name, &value).await?;
     if recorder.is_same(current_value, Some(&value)) {
         if let Some(mut rollout) = RolloutDriver::read_running(context, name).await? {
             rollout

@@ -192,7 +192,8 @@ impl<'c> RolloutDriver<'c> {
         skips_all: bool,
     ) -> Result<(), ApiError> {
         let Some(value) = &self.stored.value else { return Ok(()) };
-        match check_code_exists(self.context, &parse_site(self.context, self.site, value)?).await {
+        let site = parse_site(self.context, self.site, value).await?;
+        match check_code_exists(self.context, &site).await {
             Err(error) if error.code().status() < 500 => {
                 return self.end(RolloutState::Aborted, error.problem.detail).await;
             }
