@@ -41,7 +41,7 @@ use crate::commands::config::site::find_running_site;
 use crate::commands::config::{fetch_ap_etag, fetch_value, write_register};
 use crate::commands::purge::{check_outcome, random_key, send_purge};
 use crate::commands::run::runtime;
-use crate::commands::site::confirm::{begin_confirmation, check_confirmed};
+use crate::commands::site::confirm::{begin_confirmation, check_confirmed, connect_for_write};
 use crate::commands::site::home::{Home, connect_edges, wait_for_nodes};
 use crate::commands::site::loss::check_change;
 use crate::commands::site::preview::{add_purge, check_site, describe_preview, select_purpose};
@@ -261,13 +261,8 @@ async fn write_site(
         check_site(target, site.name.as_str(), &value, select_purpose(force))
     )?;
     prepare_home(target, home, &site.name, &value, file).await?;
-    write_register(
-        &target.control,
-        &key,
-        &value,
-        fetch_ap_etag(&target.control, &key).await?.as_deref(),
-    )
-    .await?;
+    let etag = fetch_ap_etag(&target.control, &key).await?;
+    write_register(&connect_for_write(target, args), &key, &value, etag.as_deref()).await?;
     let edges = check_confirmed(&site.name, confirmation.wait(&value, args.timeout.get()).await)?;
     if purge {
         add_purge(&mut preview);

@@ -77,12 +77,16 @@ async fn site_put_accepts_what_check_accepts_without_a_warning() {
         save(&table, &(0..rows).map(row).collect::<String>());
     };
     let file = file.to_str().unwrap();
-    let cluster = Cluster::start(&SMALL).await;
+    // A debug build on a busy machine takes many seconds for a site of this size.
+    let settings = folder.path().join("control.toml");
+    save(&settings, "limits.call_timeout = '5m'\nhealth.heartbeat_timeout = '1m'");
+    let words = [&SMALL[..], &["--control-settings", settings.to_str().unwrap()]].concat();
+    let cluster = Cluster::with_default_timeouts(&words).await;
 
     write_table(10_000);
     let checked = Process::run(&["check", file]).await;
     assert!(checked.status.success() && !checked.stdout.contains("warning"), "{checked:?}");
-    cluster.run_ok(&["site", "put", "shop", file]).await;
+    cluster.run_ok(&["site", "put", "shop", file, "--timeout", "5m"]).await;
     let url = format!("{}/old/2019/article-9999", cluster.file().site);
     let reply = Client::get_with(&url, &[("host", "shop.example")]).await;
     assert_eq!(reply.header("location"), Some("https://news.example/articles/9999"));

@@ -1,15 +1,28 @@
-//! Reports whether the edges have applied a change of a site.
+//! Waits for a change of a site, and reports whether the edges have applied it.
+
+use std::time::Duration;
 
 use http::StatusCode;
 use meridian_config::shared::Scope;
 use meridian_config::units::SiteName;
+use meridian_report::client::Client;
 use meridian_report::client::error::ClientError;
 use meridian_report::sites::confirm::{Confirmation, Confirmed};
 
+use crate::cli::site::SiteWriteArgs;
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
 use crate::target::Target;
 use crate::target::tokens::ADMIN_TOKEN_VARIABLE;
+
+/// Min timeout of a write. That of a rollback includes the replica's wait for edges.
+const MIN_WRITE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The client for the write. A large site takes long to check, and a timeout leaves it unknown
+/// whether the site is saved.
+pub(super) fn connect_for_write(target: &Target, args: &SiteWriteArgs) -> Client {
+    target.control.clone().with_timeout(args.timeout.get().max(MIN_WRITE_TIMEOUT))
+}
 
 /// Call it before the site is written.
 pub(super) async fn begin_confirmation(

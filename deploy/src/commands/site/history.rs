@@ -1,7 +1,6 @@
 //! `meridian site history`, `diff` and `rollback`.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use meridian_config::edge::site_json::format_site_file;
 use meridian_control_wire::site_history::{
@@ -13,7 +12,7 @@ use serde_json::json;
 
 use crate::cli::site::{SiteDiffArgs, SiteNameArgs, SiteRollbackArgs};
 use crate::commands::purge::{list_pending, wait_for_full_list};
-use crate::commands::site::confirm::{begin_confirmation, check_confirmed};
+use crate::commands::site::confirm::{begin_confirmation, check_confirmed, connect_for_write};
 use crate::commands::site::home::Home;
 use crate::commands::site::loss::check_change;
 use crate::commands::site::preview::{add_purge, check_site, describe_preview, select_purpose};
@@ -22,9 +21,6 @@ use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_result};
 use crate::table::Table;
 use crate::target::Target;
-
-/// Timeout of one rollback request, which includes the replica's wait for edges.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(super) async fn print_history(args: &SiteNameArgs) -> Result<(), CommandError> {
     let target = Target::discover(&args.target)?;
@@ -113,7 +109,7 @@ pub(super) async fn roll_back(args: &SiteRollbackArgs) -> Result<(), CommandErro
     let from = revisions.first().map(|newest| newest.revision);
     let request = RollbackRequest { to, from, keep_cached: !args.purge };
     let confirmation = begin_confirmation(&target, name).await?;
-    let control = target.control.with_timeout(REQUEST_TIMEOUT);
+    let control = connect_for_write(&target, &args.write);
     let path = format!("/v1/sites/{name}/rollback?ack=effective");
     let flag = if args.purge { " --purge" } else { "" };
     let advise =

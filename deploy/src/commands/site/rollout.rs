@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use crate::cli::site::{SiteEndArgs, SiteNameArgs, SitePromoteArgs, SitePutArgs};
 use crate::commands::config::fetch_value;
-use crate::commands::site::confirm::{begin_confirmation, check_confirmed};
+use crate::commands::site::confirm::{begin_confirmation, check_confirmed, connect_for_write};
 use crate::commands::site::loss::check_change;
 use crate::commands::site::site_file::format_key;
 use crate::error::CommandError;
@@ -44,7 +44,8 @@ pub(super) async fn start_rollout(
         min_requests,
         from: None,
     };
-    let mut status: RolloutStatus = target.control.post(&format_path(name), &request).await?;
+    let control = connect_for_write(target, &args.write);
+    let mut status: RolloutStatus = control.post(&format_path(name), &request).await?;
     if !args.detach {
         status = follow_rollout(&target.control, name, status).await?;
     }
