@@ -243,7 +243,7 @@ pub(crate) struct SitePromoteArgs {
 /// What commands that write a site have in common.
 #[derive(Debug, Args)]
 pub(crate) struct SiteWriteArgs {
-    /// How long to wait for the replicas to store it, and again for the edges to apply it
+    /// How long to wait for the replicas to store it (at least 15s), and again for the edges to apply it
     #[arg(long, value_name = "DURATION", default_value = "30s")]
     pub(crate) timeout: HumanDuration,
     #[command(flatten)]
