@@ -208,8 +208,8 @@ pub struct Journal {
     /// How long a repeated `Idempotency-Key` gets the original response.
     /// Range: 10ms to 365d.
     pub key_expiry: HumanDuration,
-    /// Repeats each purge of a whole site after this time, softly. Use it if a load balancer still
-    /// sends new connections to the old version of an application just after its deployment, as a
+    /// Repeats each purge after this time, softly, also after a restart or an election. Use it if a
+    /// load balancer still sends new connections to the old version of an application just after its deployment, as a
     /// Kubernetes Service does for a second. The Helm chart sets it.
     /// Range: 10ms to 10m.
     /// Example: `"3s"`

@@ -1,20 +1,14 @@
-//! Protects a loopback listener of an origin, or of `meridian net`, by rejecting the requests that a web page can make a browser send.
-//!
-//! Such a listener accepts changes without a token, and browsers on the machine can reach it. A
-//! page could use DNS rebinding, which shows in `Host`, or a cross-site request, which shows in
-//! `Sec-Fetch-Site` and `Origin`.
+//! Keeps web pages from reading what a loopback listener shows without a token. A page can make a
+//! browser reach such a listener under the page's own host name (DNS rebinding), which shows in `Host`.
 //!
 //! # Invariants
 //! - Requests that cannot come from a browser are accepted for any host name, so aliases and health
 //!   checks keep working.
-//! - Other listeners accept any host name, because they require a token.
+//! - Other listeners accept any host name.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use crate::units::Host;
-
-/// The safe methods (RFC 9110 §9.2.1).
-const SAFE_METHODS: [&str; 4] = ["GET", "HEAD", "OPTIONS", "TRACE"];
 
 /// Checks the requests to one listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,27 +42,20 @@ impl LoopbackGuard {
         Self { names: names.collect(), is_configurable: true, ..self }
     }
 
-    /// Whether the listener is on loopback, where changes need no token.
-    pub fn is_loopback(&self) -> bool {
-        self.is_loopback
-    }
-
-    /// Checks a request by its method, the authority of its target (`:authority` in HTTP/2) and its
+    /// Checks a request by the authority of its target (`:authority` in HTTP/2) and its
     /// headers: `header` looks up a header by its lower-case name.
     ///
     /// # Errors
     /// If a web page may have sent it: the cause and the remedy, for a 403 response.
     pub fn check<'r>(
         &self,
-        method: &str,
         authority: Option<&'r str>,
         header: impl Fn(&str) -> Option<&'r [u8]>,
     ) -> Result<(), String> {
         if !self.is_loopback {
             return Ok(());
         }
-        let host = header("host");
-        let mut names = authority.map(str::as_bytes).into_iter().chain(host);
+        let mut names = authority.map(str::as_bytes).into_iter().chain(header("host"));
         let foreign = names.find(|name| !self.accepts_host(name));
         if let Some(name) = foreign.filter(|_| is_from_browser(&header)) {
             let name = String::from_utf8_lossy(name);
@@ -81,17 +68,7 @@ impl LoopbackGuard {
                  localhost{hint}"
             ));
         }
-        if SAFE_METHODS.contains(&method) || header("authorization").is_some_and(is_bearer) {
-            return Ok(());
-        }
-        let own_host = authority.map(str::as_bytes).or(host);
-        match find_cross_origin(own_host, header("sec-fetch-site"), header("origin")) {
-            Some(page) => Err(format!(
-                "a web page of {page} must not change anything here without a token: send \
-                 Authorization: Bearer, or, from a program, omit Origin and Sec-Fetch-Site"
-            )),
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     /// Whether this `Host` value names the listener: an IP address, `localhost`, or one of its
@@ -148,30 +125,6 @@ fn is_from_browser<'r>(header: impl Fn(&str) -> Option<&'r [u8]>) -> bool {
     is_page || ((is_mozilla || has("accept-language")) && !has("sec-fetch-mode"))
 }
 
-/// Whether `Authorization` has a token. A page cannot add one without a preflight request.
-fn is_bearer(value: &[u8]) -> bool {
-    value.get(..7).is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"bearer "))
-}
-
-/// The origin of the page that caused this request, unless the listener `own_host` served that page.
-/// `Sec-Fetch-Site` takes precedence, because a proxy may have changed `Host`.
-fn find_cross_origin(
-    own_host: Option<&[u8]>,
-    site: Option<&[u8]>,
-    origin: Option<&[u8]>,
-) -> Option<String> {
-    let is_own = match (site, origin) {
-        (Some(site), _) => matches!(site, b"same-origin" | b"none"),
-        (None, None) => true,
-        (None, Some(origin)) => own_host.is_some_and(|own_host| {
-            let page = origin.strip_prefix(b"http://").or_else(|| origin.strip_prefix(b"https://"));
-            page.is_some_and(|page| page.eq_ignore_ascii_case(own_host))
-        }),
-    };
-    let page = || origin.map_or("another site".into(), String::from_utf8_lossy);
-    (!is_own).then(|| page().into_owned())
-}
-
 #[cfg(test)]
 mod tests {
     use super::{LoopbackGuard, is_address};
@@ -187,7 +140,6 @@ mod tests {
     /// Checks a request of a browser with these fields at a listener at `address`.
     fn check(
         address: &str,
-        method: &str,
         authority: Option<&str>,
         fields: &[(&str, &str)],
     ) -> Result<(), String> {
@@ -195,7 +147,7 @@ mod tests {
         let field = |name: &str| {
             fields.iter().find(|field| field.0 == name).map(|field| field.1.as_bytes())
         };
-        guard(address).check(method, authority, field)
+        guard(address).check(authority, field)
     }
 
     #[test]
@@ -250,17 +202,17 @@ mod tests {
             ("l\u{f6}calhost", false),
         ];
         for (name, want) in rows {
-            let by_host = check(ADDRESS, "GET", None, &[("host", name)]);
+            let by_host = check(ADDRESS, None, &[("host", name)]);
             assert_eq!(by_host.is_ok(), want, "Host: {name}: {by_host:?}");
-            let by_authority = check(ADDRESS, "GET", Some(name), &[]);
+            let by_authority = check(ADDRESS, Some(name), &[]);
             assert_eq!(by_authority.is_ok(), want, ":authority {name}: {by_authority:?}");
-            let both = check(ADDRESS, "GET", Some("localhost"), &[("host", name)]);
+            let both = check(ADDRESS, Some("localhost"), &[("host", name)]);
             assert_eq!(both.is_ok(), want, "Host: {name} behind localhost: {both:?}");
-            let beyond = check("192.0.2.1:9081", "GET", Some(name), &[("host", name)]);
+            let beyond = check("192.0.2.1:9081", Some(name), &[("host", name)]);
             assert_eq!(beyond, Ok(()), "{name}");
         }
-        assert_eq!(check(ADDRESS, "GET", None, &[]), Ok(()), "HTTP/1.0");
-        assert!(guard(ADDRESS).check("GET", None, |_| Some(b"\xff")).is_err());
+        assert_eq!(check(ADDRESS, None, &[]), Ok(()), "HTTP/1.0");
+        assert!(guard(ADDRESS).check(None, |_| Some(b"\xff")).is_err());
     }
 
     #[test]
@@ -280,7 +232,7 @@ mod tests {
             let field = |name: &str| {
                 fields.iter().find(|field| field.0 == name).map(|field| field.1.as_bytes())
             };
-            let got = guard(ADDRESS).check("GET", None, field);
+            let got = guard(ADDRESS).check(None, field);
             assert_eq!(got.is_ok(), want, "{fields:?}: {got:?}");
         }
     }
@@ -297,49 +249,15 @@ mod tests {
             ("10.0.0.1:1", false),
         ];
         for (address, want) in rows {
-            let refused = check(address, "GET", None, &[("host", "evil.example")]);
+            let refused = check(address, None, &[("host", "evil.example")]);
             assert_eq!(refused.is_err(), want, "{address}");
-        }
-    }
-
-    #[test]
-    fn foreign_pages_need_a_token_for_changes() {
-        const EVIL: (&str, &str) = ("origin", "https://evil.example");
-        let site = |value| ("sec-fetch-site", value);
-        let rows: [(&[(&str, &str)], bool); 15] = [
-            (&[], true),
-            (&[("origin", "http://127.0.0.1:9081")], true),
-            (&[EVIL], false),
-            (&[("origin", "null")], false),
-            (&[("origin", "http://127.0.0.1:8080")], false), // a site behind the CDN
-            (&[("origin", "http://127.0.0.1")], false),
-            (&[site("cross-site")], false),
-            (&[site("same-site")], false),
-            (&[site("cross-site"), EVIL], false),
-            (&[site("same-origin"), ("origin", "http://console.internal")], true),
-            (&[site("none")], true),
-            (&[EVIL, ("authorization", "Bearer 0123456789abcdef")], true),
-            (&[EVIL, ("authorization", "bearer 0123456789abcdef")], true),
-            (&[EVIL, ("authorization", "Basic eDp5")], false),
-            (&[EVIL, ("authorization", "Bearer")], false),
-        ];
-        for (fields, want) in rows {
-            let fields = [fields, &[("host", ADDRESS)]].concat();
-            for method in ["POST", "PUT", "DELETE", "PATCH", "PURGE"] {
-                let got = check(ADDRESS, method, None, &fields);
-                assert_eq!(got.is_ok(), want, "{method} {fields:?}: {got:?}");
-            }
-            for method in ["GET", "HEAD", "OPTIONS"] {
-                assert_eq!(check(ADDRESS, method, None, &fields), Ok(()), "{method} {fields:?}");
-            }
-            assert_eq!(check("0.0.0.0:1", "POST", None, &fields), Ok(()), "{fields:?}");
         }
     }
 
     #[test]
     fn refusals_name_cause_and_remedy() {
         let host = |_: &str| Some(b"evil.example".as_slice());
-        let reported = |guard: &LoopbackGuard| guard.check("GET", None, host).unwrap_err();
+        let reported = |guard: &LoopbackGuard| guard.check(None, host).unwrap_err();
         assert_eq!(
             reported(&guard(ADDRESS)),
             "this loopback listener does not accept the host name \"evil.example\": use 127.0.0.1 or \
@@ -347,8 +265,5 @@ mod tests {
         );
         let reported = reported(&LoopbackGuard::new(ADDRESS.parse().unwrap()));
         assert!(reported.ends_with("use 127.0.0.1 or localhost"), "{reported}");
-        let fields = [("host", ADDRESS), ("sec-fetch-site", "cross-site")];
-        let reported = check(ADDRESS, "POST", None, &fields).unwrap_err();
-        assert!(reported.starts_with("a web page of another site must not change"), "{reported}");
     }
 }

@@ -33,7 +33,8 @@ pub struct Origin {
     #[serde(deserialize_with = "deserialize_listen")]
     pub listen: SocketAddr,
     /// The admin listener: fault injection, request counts, metrics and health checks. It must be
-    /// on loopback unless there is a `[[token]]`.
+    /// on loopback unless there is a `[[token]]`. Changes need a token with the scope `operate`,
+    /// which the origin generates if it has none.
     /// Example: `"127.0.0.1:9070"`
     #[serde(deserialize_with = "deserialize_listen")]
     pub admin: SocketAddr,

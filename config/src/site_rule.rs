@@ -48,7 +48,7 @@ pub mod security_headers;
 pub mod signed;
 pub mod template;
 pub mod try_files;
-mod value_matcher;
+pub mod value_matcher;
 pub(crate) mod when;
 
 pub use crate::site_rule::condition::ResponseKind;
@@ -131,7 +131,8 @@ pub struct SiteRule {
     pub key_cookies: Vec<String>,
     /// How long the edge serves a response after receiving it, in place of the origin's TTL. The
     /// origin's other directives still apply: `no-store`, `private`, `no-cache` and
-    /// `must-revalidate`. Errors (4xx, 5xx) are not affected unless `when` names statuses.
+    /// `must-revalidate`. Errors (4xx, 5xx) and temporary redirects (302, 303, 307) get it only if
+    /// `when` names their status.
     /// Range: 0s to 365d.
     /// Default: the origin's TTL.
     /// Example: `"1d"`
@@ -158,7 +159,7 @@ pub struct SiteRule {
     pub override_no_store: bool,
     /// How long browsers may cache a response after receiving it. It replaces `max-age` in
     /// `Cache-Control` and removes `Expires`. `no-store`, `no-cache` and `private` stay, unless
-    /// `override_no_store` has removed them.
+    /// `override_no_store` has removed them. It applies to the same statuses as `ttl`.
     /// Range: 0s to 365d.
     /// Default: the origin's TTL.
     /// Example: `"5m"`
@@ -313,6 +314,12 @@ pub struct SiteRule {
     /// See [`RateLimit`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate_limits: Option<Vec<RateLimit>>,
+}
+
+/// Whether a TTL applies to this status if its rule names none. An error or a temporary redirect may
+/// be what a guest gets in place of the resource.
+pub const fn is_covered_by_ttl(status: u16) -> bool {
+    status < 400 && !matches!(status, 302 | 303 | 307)
 }
 
 fn default_name() -> SiteName {

@@ -172,7 +172,7 @@ async fn dispatch(
     auth::check_revocation(context, &route.endpoint, connection).await?;
     auth::record_node(context, connection);
     auth::site_tokens::check_route(context, route, name, request.headers())?;
-    auth::authorize_read(context, route, request.headers(), connection)?;
+    auth::authorize_read(context, route, &request, connection)?;
     if route.resource == "replicas" && !request.headers().contains_key(forward::FORWARDED) {
         admin::nodes::wait_for_membership(context, request.uri().query()).await;
     }

@@ -35,7 +35,6 @@ use crate::joins::Joins;
 use crate::metrics::ControlMetrics;
 use crate::metrics::pacelc::Pacelc;
 use crate::policy_cache::PolicyCache;
-use crate::repeated_purges::RepeatedPurges;
 use crate::rollout_plan::StageMonitor;
 
 /// The state of a running replica.
@@ -76,7 +75,6 @@ pub(crate) struct Context {
     pub(crate) site_parser: Arc<tokio::sync::Mutex<()>>,
     /// The current stage of each running rollout by site, while this replica is the leader.
     pub(crate) stages: Mutex<BTreeMap<String, StageMonitor>>,
-    pub(crate) repeated_purges: RepeatedPurges,
     pub(crate) front_contacts: Mutex<FrontContacts>,
     pub(crate) started: Instant,
 }

@@ -14,7 +14,6 @@
 //! - [`context`] the shared state of API resources
 //! - [`front_contacts`] the reports of front doors
 //! - [`policy_cache`] the query policies of sites, for steering
-//! - [`repeated_purges`] the purges that wait to be repeated
 //! - [`rollout_plan`] decides whether a staged rollout continues
 //! - [`joins`] invitations, and certificates for nodes
 //! - [`edges`] the state of edges, and their change streams
@@ -42,7 +41,6 @@ mod metrics;
 mod observers;
 mod policy_cache;
 mod reencryption;
-mod repeated_purges;
 pub mod replica;
 mod rollout_plan;
 mod seeding;

@@ -44,7 +44,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::Api;
-use crate::api::purges::repeat_purges;
+use crate::api::purges::repeat::repeat_purges;
 use crate::api::query_policies::refresh_policies;
 use crate::api::registers::rollouts::driver;
 use crate::api::replica_listener::ReplicaApi;
@@ -61,7 +61,6 @@ use crate::metrics::ControlMetrics;
 use crate::metrics::pacelc::Pacelc;
 use crate::observers::poll_replicas;
 use crate::policy_cache::PolicyCache;
-use crate::repeated_purges::RepeatedPurges;
 use crate::{certificates, membership, reencryption, seeding};
 
 /// Subdirectory of `data` for the `cp` data, if there is also `ap` data.
@@ -225,7 +224,6 @@ pub async fn bind(config: Control) -> Result<BoundReplica, RunError> {
         site_locks: Default::default(),
         site_parser: Arc::default(),
         stages: Mutex::default(),
-        repeated_purges: RepeatedPurges::default(),
         front_contacts: Mutex::default(),
         started: sys::now(),
     });

@@ -47,6 +47,7 @@ use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::endpoint::{Access, Endpoint, RouteMatch};
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::interim::Interims;
+use meridian_edge_http::loopback::check_open_read;
 use meridian_edge_http::server::connection::Connection;
 use meridian_edge_http::server::handler::Handler;
 use meridian_edge_http::server::limits::Limits;
@@ -87,6 +88,12 @@ impl Handler for Admin {
                     let file = name_token_file(settings.tokens.find_generated_file());
                     response.headers_mut().extend(file);
                     response
+                }
+                RouteMatch::Route(route, _)
+                    if self.is_open(&route.endpoint)
+                        && let Err(detail) = check_open_read(connection.client_ip(), &request) =>
+                {
+                    problem(method, StatusCode::FORBIDDEN, "foreign_request", &detail)
                 }
                 RouteMatch::Route(route, name) => match route.handler {
                     RouteHandler::Immediate(read) => {
@@ -131,6 +138,10 @@ impl Handler for Admin {
 }
 
 impl Admin {
+    fn is_open(&self, endpoint: &Endpoint) -> bool {
+        endpoint.is_open_read() && !self.require_read_token
+    }
+
     /// Checks the scope of a request's token. Its handler checks the token's sites.
     fn check_access(
         &self,
@@ -146,8 +157,7 @@ impl Admin {
             connection.node().and_then(|handshake| NodeRole::from_names(&handshake.peer_names));
         let is_replica = role == Some(NodeRole::Control)
             && matches!(endpoint.path, "/v1/explain" | "/v1/query-policies");
-        let is_open = endpoint.is_open_read() && !self.require_read_token;
-        if !endpoint.is_plain_read() || is_open || is_replica {
+        if !endpoint.is_plain_read() || self.is_open(endpoint) || is_replica {
             return Ok(());
         }
         self.authorize(headers, Scope::Read).map(drop)

@@ -77,7 +77,9 @@ use crate::control_plane::registration::Registrar;
 use crate::control_plane::resume::resume;
 use crate::control_plane::seeder;
 use crate::control_plane::site_updates::SiteRegistry;
-use crate::run::public_addresses::{https_port, list_authorities, list_site_aliases};
+use crate::run::public_addresses::{
+    find_usual_host, https_port, list_authorities, list_site_aliases,
+};
 use crate::run::registrar::build_registrar;
 use crate::run::test_bench::TestBench;
 use crate::upkeep::memory::MemoryMonitor;
@@ -263,6 +265,7 @@ pub(crate) fn build_edge(
         name,
         certificate,
         authorities: list_authorities(config),
+        usual_host: find_usual_host(config),
         site_host: site_host.map(str::to_owned),
         site_aliases: list_site_aliases(config.listen, site_host),
         is_https: config.public_url.as_deref().is_some_and(|url| url.starts_with("https://")),

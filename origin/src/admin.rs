@@ -1,19 +1,20 @@
 //! The admin listener: faults, counts, paths, releases, metrics, health.
 //!
 //! # Invariants
-//! - Changes need a token with the scope `operate`, except on loopback. Publishing always needs one
-//!   with the scope `publish`.
+//! - Changes need a token with the scope `operate`, also on loopback. Publishing needs one with the
+//!   scope `publish`.
 //! - Requests that a web page may have sent are rejected: see [`meridian_config::loopback`].
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, SERVER};
-use http::{Method, Request, Response};
+use http::{Method, Request, Response, StatusCode};
 use meridian_config::loopback::LoopbackGuard;
 use meridian_config::origin::Origin;
 use meridian_config::shared::Scope;
 use meridian_config::units::{ByteSize, HumanDuration};
+use meridian_control_node::generated_token::name_token_file;
 use meridian_control_node::identity::PLAINTEXT_TOKEN_ERROR;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::query::{Plus, parse_params};
@@ -71,6 +72,10 @@ impl HttpService for AdminService {
             Err(Problem::new(Code::Forbidden, PLAINTEXT_TOKEN_ERROR))
         };
         let mut response = result.unwrap_or_else(|problem| problem.to_response());
+        if response.status() == StatusCode::UNAUTHORIZED {
+            let settings = self.0.site.settings.get();
+            response.headers_mut().extend(name_token_file(settings.tokens.find_generated_file()));
+        }
         response.headers_mut().insert(SERVER, SERVER_NAME);
         response
     }
@@ -178,7 +183,6 @@ impl Admin {
         json_response(&self.pager.start_batch(batch))
     }
 
-    /// Handles the releases API. Changes need a token even on loopback.
     async fn handle_releases(
         &self,
         request: Request<ClientBody>,
@@ -224,11 +228,8 @@ impl Admin {
         json_response(&FaultList::default())
     }
 
-    /// Authorizes a change and returns the name of its token. No token is required on loopback.
+    /// Authorizes a change and returns the name of its token.
     fn authorize(&self, request: &Request<ClientBody>) -> Result<String, Problem> {
-        if self.guard.is_loopback() {
-            return Ok("loopback".to_owned());
-        }
         let settings = self.site.settings.get();
         Ok(settings.tokens.authorize(request.headers(), Scope::Operate)?.to_owned())
     }

@@ -111,7 +111,7 @@ async fn unknown_hosts_are_misdirected() {
         );
     }
     assert_eq!(origin.count("/"), 0);
-    for host in ["shop.example", "SHOP.example:8080"] {
+    for host in ["shop.example:8080", "SHOP.example:8080"] {
         let reply = Client::get_with(&url, &[("host", host)]).await;
         assert_eq!((reply.status.as_u16(), reply.text()), (200, "the shop"), "{host}");
     }

@@ -4,6 +4,7 @@
 //! Answers may get more fields; what was recorded must still be there.
 
 mod disk;
+mod hosts;
 mod joined;
 mod logins;
 mod public_ttl;

@@ -111,3 +111,17 @@ async fn private_answers_are_never_shared() {
         assert_eq!(origin.count(path), 2, "{path}");
     }
 }
+
+#[tokio::test]
+async fn a_purge_with_the_public_name_of_the_site_removes_its_page() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script("/page", ok("page").header("cache-control", "max-age=3600"));
+    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra", "--console", "off"]).await;
+    for url in ["https://www.shop.example/page", "https://www.shop.example/pa*"] {
+        cluster.edge("fra").get("/page").await;
+        let count = origin.count("/page");
+        cluster.run_ok(&["purge", url, "--wait", "effective"]).await;
+        cluster.edge("fra").get("/page").await;
+        assert_eq!(origin.count("/page"), count + 1, "{url}");
+    }
+}

@@ -408,7 +408,7 @@ async fn replays_hosts_and_ranges() {
     let sites = [
         ("preserve_host = false", 6),
         ("preserve_host = true", 51),
-        ("preserve_host = false\nhosts = ['h0.example', 'h1.example']", 46),
+        ("preserve_host = false\nhosts = ['h0.example', 'h1.example']", 51),
     ];
     for (keys, objects) in sites {
         let site =

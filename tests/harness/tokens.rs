@@ -36,7 +36,7 @@ pub(crate) fn record_process(home: &Path, arguments: &[&str]) {
     };
     let source = match arguments.first() {
         Some(&"up") => find_path("--dir").map(Source::Cluster),
-        Some(&"edge" | &"front") => Some(Source::Home(home.to_owned())),
+        Some(&"edge" | &"front" | &"origin") => Some(Source::Home(home.to_owned())),
         Some(&"control") => find_path("--config")
             .and_then(|file| read_replica(&file))
             .or_else(|| Some(Source::Home(home.to_owned()))),
@@ -108,6 +108,14 @@ impl Source {
                     .and_then(Value::as_array)
                     .is_some_and(|replicas| replicas.iter().any(has_port))
                 {
+                    return cluster.get("token_file")?.as_str().map(PathBuf::from);
+                }
+                let is_origin = |origin: &Value| {
+                    let admin = origin.get("admin").and_then(Value::as_str);
+                    admin.and_then(|url| url.rsplit(':').next()) == Some(port)
+                };
+                let origins = cluster.get("origins").and_then(Value::as_array);
+                if origins.is_some_and(|origins| origins.iter().any(is_origin)) {
                     return cluster.get("token_file")?.as_str().map(PathBuf::from);
                 }
                 if cluster.get("console").is_some_and(has_port) {

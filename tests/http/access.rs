@@ -17,6 +17,7 @@
 //! - [`try_files`] access rules, purges and withdrawals for each candidate
 //! - [`report_samples`] what traffic reports request again, and show
 //! - [`private_responses`] no cache in front of the edge shares a protected page
+//! - [`echoes`] what the origin learns about host and user is in the key
 //! - [`untrusted_proxies`] what a peer that is no trusted proxy cannot claim
 //! - [`rule_changes`] rules that change while edges run; front doors, seeds
 
@@ -25,6 +26,7 @@ mod bypass_attempts;
 pub(crate) mod compression_dictionaries;
 mod cookies;
 mod deleted_files;
+mod echoes;
 mod effective_request;
 mod fail_closed;
 pub(crate) mod fixtures;

@@ -1,7 +1,7 @@
 # shellcheck shell=bash disable=SC2034,SC2154 # it shares variables with tests/run
 # The parts of `tests/run --release`: what CI does not run. Keep each under an hour on two cores, with its builds.
 
-release_parts=(tests tls acme etcd interop profile-release profile-dist install from-a0efdb4d applications logins deployments swaps
+release_parts=(tests tls acme etcd interop profile-release profile-dist install from-c5e5e84d applications logins deployments swaps
     hosts kubernetes kubernetes-options seeds simulation soak platforms)
 
 # Upgrades a running cluster of a released commit, under load.

@@ -10,7 +10,9 @@ use crate::site_rule::image_types::check_image_types;
 use crate::site_rule::rate_limits::check_rate_limits;
 use crate::site_rule::try_files::check_try_files;
 use crate::site_rule::when::{MAX_ENTRIES, check_unless, check_when, status_range};
-use crate::site_rule::{MAX_RULES, SiteRule, error_pages, rewrite, split_header};
+use crate::site_rule::{
+    MAX_RULES, SiteRule, error_pages, is_covered_by_ttl, rewrite, split_header,
+};
 use crate::units::HumanDuration;
 use crate::violation::{KeyPath, Violation};
 
@@ -428,16 +430,22 @@ pub(crate) fn list_cache_keys(rule: &SiteRule) -> impl Iterator<Item = &'static 
 
 /// Whether `later` replaces the value of `key` in `rule` wherever both rules match.
 pub(crate) fn replaces_key(later: &SiteRule, rule: &SiteRule, key: &str) -> bool {
-    let is_error = |status: &String| status_range(status).is_some_and(|(_, last)| last >= 400);
+    let needs_name = |status: &String| {
+        let range = status_range(status);
+        range.is_some_and(|(first, last)| (first..=last).any(|code| !is_covered_by_ttl(code)))
+    };
     let has_auth = |rule: &SiteRule, scope| {
         rule.forward_auth.as_ref().is_some_and(|auth| auth.replaces(scope))
     };
     let is_replaceable = match key {
         "cookies" | "redirects" => false,
         "rate_limits" => later.rate_limits.as_ref().is_some_and(Vec::is_empty), // others add up
-        // A TTL applies to errors only if its rule names statuses.
+        "networks" => {
+            let lists = later.networks.as_ref().zip(rule.networks.as_ref());
+            lists.is_some_and(|(later, earlier)| later.replaces(earlier))
+        }
         "ttl" | "browser_ttl" => {
-            !later.when.status.is_empty() || !rule.when.status.iter().any(is_error)
+            !later.when.status.is_empty() || !rule.when.status.iter().any(needs_name)
         }
         "forward_auth" => [AuthScope::All, AuthScope::Misses]
             .into_iter()

@@ -8,7 +8,8 @@ use crate::violation::{KeyPath, Violation};
 
 /// Access control by IP address and country. Other clients get a 403. If `allow` or
 /// `allow_countries` has entries, a client must be in one of the two. `deny` and `deny_countries`
-/// take precedence. Countries need `[geoip]`. `{}` cancels an earlier rule.
+/// take precedence. Countries need `[geoip]`. A client must pass the lists of all matching rules,
+/// except that `allow` replaces the allow lists of earlier rules, and `{}` cancels all their lists.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize, Serialize)]
 #[serde(from = "RawNetworks", into = "RawNetworks")]
 pub struct Networks {
@@ -63,8 +64,7 @@ impl From<Networks> for RawNetworks {
     fn from(rule: Networks) -> Self {
         let has_allow_list = rule.has_allow_list();
         let is_blank = rule.is_blank;
-        let writes_deny =
-            has_allow_list || !rule.deny.is_empty() || !rule.deny_countries.is_empty();
+        let writes_deny = has_allow_list || rule.has_deny_list();
         Self {
             allow: (has_allow_list || is_blank).then_some(rule.allow),
             deny: writes_deny.then_some(rule.deny),
@@ -84,6 +84,15 @@ impl Networks {
         !self.allow.is_empty() || !self.allow_countries.is_empty()
     }
 
+    fn has_deny_list(&self) -> bool {
+        !self.deny.is_empty() || !self.deny_countries.is_empty()
+    }
+
+    /// Whether nothing of `earlier` applies where both rules match.
+    pub(crate) fn replaces(&self, earlier: &Self) -> bool {
+        self.is_open() || !self.allow.is_empty() && !earlier.is_open() && !earlier.has_deny_list()
+    }
+
     /// Whether access depends on the client's country.
     pub fn has_countries(&self) -> bool {
         !self.allow_countries.is_empty() || !self.deny_countries.is_empty()
@@ -91,10 +100,10 @@ impl Networks {
 
     pub(crate) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         if self.is_blank {
-            let rule = if self.deny.is_empty() && self.deny_countries.is_empty() {
-                "names no network or country; {} cancels an earlier rule"
-            } else {
+            let rule = if self.has_deny_list() {
                 "allows no network or country; omit allow and allow_countries to allow all that are not denied"
+            } else {
+                "names no network or country; {} cancels an earlier rule"
             };
             errors.push(at.empty_access_rule(rule));
         }

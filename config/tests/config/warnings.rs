@@ -157,9 +157,10 @@ fn warns_of_keys_that_other_rules_override() {
         (&format!("{narrow}; ttl = '1s'; when.status = 404 {wide}; ttl = '2s'"), ""),
         (&format!("{narrow}; rate_limits.in_flight = 1 {wide}; rate_limits.in_flight = 2"), ""),
         (
-            &format!("{narrow}; networks = {{}} {wide}; networks.allow = '::1'"),
+            &format!("{narrow}; networks.allow = '::2' {wide}; networks.allow = '::1'"),
             "general rules first",
         ),
+        (&format!("{narrow}; networks.allow = '::2' {wide}; networks.deny = '::1'"), ""),
         (&format!("{wide}; networks.allow = '::1' {narrow}; networks = {{}}"), ""),
         (&format!("{narrow}; response_set = 'A: 1' {wide}; response_remove = 'a'"), "overrides it"),
         (&format!("{narrow}; response_set = 'A: 1' {wide}; request_remove = 'a'"), ""),

@@ -7,7 +7,7 @@
 
 pub(super) mod site_tokens;
 
-use http::HeaderMap;
+use http::{HeaderMap, Request};
 use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_control_node::identity::{Identity, PLAINTEXT_TOKEN_ERROR};
@@ -16,6 +16,8 @@ use meridian_control_steering::api_error::ApiError;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::endpoint::{Access, Endpoint};
 use meridian_control_wire::problem::ErrorCode;
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_http::loopback::check_open_read;
 use meridian_edge_http::server::connection::Connection;
 
 use crate::api::consistency::store_error;
@@ -101,13 +103,15 @@ fn is_open(context: &Context, endpoint: &Endpoint) -> bool {
 pub(super) fn authorize_read(
     context: &Context,
     route: &Route,
-    headers: &HeaderMap,
+    request: &Request<ClientBody>,
     connection: &Connection,
 ) -> Result<(), ApiError> {
-    if !route.endpoint.is_plain_read()
-        || is_open(context, &route.endpoint)
-        || is_node_read(context, route, headers, connection)
-    {
+    let headers = request.headers();
+    if is_open(context, &route.endpoint) {
+        return check_open_read(connection.client_ip(), request)
+            .map_err(|detail| ApiError::new(ErrorCode::ForeignRequest, detail));
+    }
+    if !route.endpoint.is_plain_read() || is_node_read(context, route, headers, connection) {
         return Ok(());
     }
     if !context.identity.accepts_tokens(connection.handshake(), connection.client_ip()) {

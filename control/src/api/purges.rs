@@ -2,9 +2,9 @@
 //! path of a purge.
 
 mod names;
+pub(crate) mod repeat;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::{HeaderName, HeaderValue, Request, StatusCode};
@@ -27,11 +27,9 @@ use meridian_control_wire::purge::{
     Delivery, DeliveryCount, DeliveryState, ListedPurge, PurgeEntry, PurgeHistory, PurgeReceipt,
     PurgeSpec, PurgeView,
 };
-use meridian_control_wire::site_change::LossQuery;
 use meridian_control_wire::wait::PurgeWait;
 use meridian_edge_http::client_body::ClientBody;
 use sha2::{Digest, Sha256};
-use tokio_util::sync::CancellationToken;
 
 use crate::api::auth::site_tokens::confine_purge;
 use crate::api::conditions::idempotency_key;
@@ -152,14 +150,6 @@ pub(super) async fn create_purge(call: Call<'_>) -> Result<ApiResponse, ApiError
     for order in &orders {
         check_names(context, order).await?;
     }
-    // Scheduled first: a purge may be stored although its request fails, or its client leaves.
-    if let Some(delay) = context.config.journal.repeat_after {
-        for order in orders.iter().filter(|order| LossQuery::for_purge(order).is_some()) {
-            let order = PurgeSpec { soft: true, ..order.clone() };
-            let purge = PurgeRequest { order, by: grant.name.clone(), key: None };
-            context.repeated_purges.add(purge, delay.get());
-        }
-    }
     let last =
         orders.pop().ok_or_else(|| ApiError::new(ErrorCode::Internal, "no site to purge"))?;
     // Edges apply the log in order, so the wait for the last purge covers the others.
@@ -189,24 +179,6 @@ fn check_edges_keep_immutable(context: &Context) -> Result<(), ApiError> {
          nothing was purged"
     );
     Err(ApiError::new(ErrorCode::NotOffered, detail))
-}
-
-/// Submits the purges that `journal.repeat_after` repeats.
-pub(crate) async fn repeat_purges(context: Arc<Context>, stop: CancellationToken) {
-    while let Some(purge) = stop.run_until_cancelled(context.repeated_purges.take_next()).await {
-        let options = PurgeOptions {
-            wait: PurgeWait::None,
-            timeout: DEFAULT_WAIT,
-            trace: None,
-            started_at: sys::now(),
-            level: Level::Committed,
-        };
-        if let Some(Err(error)) =
-            stop.run_until_cancelled(submit_purge(&context, purge, options)).await
-        {
-            tracing::warn!(code = ?error.code(), "cannot repeat a purge");
-        }
-    }
 }
 
 /// Appends a purge to the log, and waits for the edges that `options` selects.

@@ -10,25 +10,37 @@ use crate::harness::{
 };
 use crate::stream_client::{Listening, ack};
 
+async fn wait_for_purges(replica: &Replica, count: usize) -> Vec<Value> {
+    eventually("the purges are repeated", async || {
+        Some(replica.history().await).filter(|purges| purges.len() >= count)
+    })
+    .await
+}
+
 #[tokio::test]
-async fn repeats_only_purges_of_whole_sites_softly() {
+async fn repeats_each_purge_once_and_softly_also_after_a_restart() {
     for mode in crate::secrets::modes() {
         let replica = Replica::start_with(|config| {
             config.consistency = mode.parse().unwrap();
-            config.journal.repeat_after = Some("10ms".parse().unwrap());
+            config.journal.repeat_after = Some("10m".parse().unwrap());
         })
         .await;
-        for order in [json!({"tag": "a"}), json!({"all": true, "except_immutable": true})] {
-            assert_eq!(replica.purge("/v1/purges", order).send().await.status, 202);
-        }
-        let purges = eventually("a purge is repeated", async || {
-            let purges = replica.get("/v1/purges").await.json()["purges"].take();
-            purges.get(2).is_some().then_some(purges)
-        })
-        .await;
-        assert_eq!(purges[2]["selectors"], json!([{"all": true}]), "{mode}: {purges}");
-        assert_eq!((&purges[2]["soft"], purges.get(3)), (&json!(true), None), "{mode}");
-        assert_eq!(purges[2]["except_immutable"], true, "{mode}: it keeps the same responses");
+        assert_eq!(replica.purge("/v1/purges", json!({"tag": "a"})).send().await.status, 202);
+        let replica =
+            replica.restart_with(|config| config.journal.repeat_after = Some(ms(10))).await;
+        let purges = wait_for_purges(&replica, 2).await;
+        assert_eq!(
+            (&purges[1]["selectors"], &purges[1]["soft"]),
+            (&json!([{"tag": "a"}]), &json!(true))
+        );
+
+        let replica = replica.restart_with(|_| {}).await;
+        let order = json!({"all": true, "except_immutable": true});
+        assert_eq!(replica.purge("/v1/purges", order).send().await.status, 202);
+        let purges = wait_for_purges(&replica, 4).await;
+        assert_eq!(purges.len(), 4, "{mode}: {purges:?}");
+        assert_eq!(purges[3]["by"], format!("repeat of {}", purges[2]["id"].as_str().unwrap()));
+        assert_eq!(purges[3]["except_immutable"], true, "{mode}: it keeps the same responses");
         replica.stop().await;
     }
 }

@@ -13,6 +13,7 @@ use serde::Deserialize;
 
 use crate::pattern::{Prefix, wildcard_prefix};
 use crate::selector::Selector;
+use crate::tag::ALL_SEPARATORS;
 
 /// Extensions that identify `index.html` as a file rather than a host. None of them is a top-level
 /// domain.
@@ -64,7 +65,7 @@ pub enum SelectorKind {
 /// The meaning of a typed text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TypedSelector {
-    /// One selector, or two if the text is ambiguous. They belong into the same purge.
+    /// One selector, or more if the text is ambiguous. They belong into the same purge.
     pub selectors: Vec<Selector>,
     /// How that differs from what the user may expect.
     pub note: Option<String>,
@@ -81,16 +82,36 @@ pub fn read_typed_selector(kind: SelectorKind, text: &str) -> Result<TypedSelect
         _ if trimmed.is_empty() => return Err(use_all_hint("a selector must not be blank")),
         _ if trimmed == "*" => return Err(use_all_hint("'*' is not a selector")),
         SelectorKind::Host => (vec![Selector::host(trimmed.to_owned())?], None),
-        SelectorKind::Tag => {
-            // A tag keeps its invisible characters, as it does in a response.
-            let note = format!("{trimmed}: the * is an ordinary character in a tag");
-            (vec![Selector::tag(text)?], text.contains('*').then_some(note))
-        }
+        SelectorKind::Tag => return read_tags(text),
         SelectorKind::Url if !text.contains('*') => {
             let urls = list_readings(trimmed)?.into_iter().map(Selector::url);
             (urls.collect::<Result<_, _>>()?, None)
         }
         SelectorKind::Url | SelectorKind::Prefix => return read_prefix(trimmed),
+    };
+    Ok(TypedSelector { selectors, note })
+}
+
+/// Reads a text that is one tag, or a list of them.
+fn read_tags(text: &str) -> Result<TypedSelector, String> {
+    // A tag keeps its invisible characters, as it does in a response.
+    let mut tags = vec![text.trim()];
+    // Like `Cache-Tag`, a list with commas may have spaces within its tags.
+    let separators = if text.contains(',') { &[','] } else { ALL_SEPARATORS };
+    for part in text.split(separators).map(str::trim) {
+        if !part.is_empty() && !tags.contains(&part) {
+            tags.push(part);
+        }
+    }
+    let selectors = tags.iter().map(|tag| Selector::tag(tag)).collect::<Result<_, _>>()?;
+    let note = match tags.as_slice() {
+        _ if text.contains('*') => {
+            Some(format!("{}: the * is an ordinary character in a tag", trim_blank(text)))
+        }
+        [whole, parts @ ..] if parts.len() > 1 => {
+            Some(format!("{whole}: this may be a list, so each of its tags is purged too"))
+        }
+        _ => None,
     };
     Ok(TypedSelector { selectors, note })
 }
@@ -229,6 +250,12 @@ mod tests {
         for (text, want) in rows {
             assert_eq!(show(SelectorKind::Url, text), want, "{text}");
         }
+    }
+
+    #[test]
+    fn a_list_of_tags_covers_each_of_them() {
+        assert_eq!(show(SelectorKind::Tag, "pics, news"), "tag:pics, news, tag:pics, tag:news");
+        assert_eq!(show(SelectorKind::Tag, "pics"), "tag:pics");
     }
 
     #[test]

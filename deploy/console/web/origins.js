@@ -40,7 +40,7 @@ function faults(signal) {
     line.show();
     last = last.then(put);
   }));
-  const line = terminal(() => `curl -X PUT ${adminOf(origin()?.name)}/v1/faults -d ${quoted(JSON.stringify(body()))}`);
+  const line = terminal(() => `curl -X PUT ${adminOf(origin()?.name)}/v1/faults --oauth2-bearer "$TOKEN" -d ${quoted(JSON.stringify(body()))}`);
   const element = h("div", { class: "faults" }, options, line, told);
   const foreign = h("p", { class: "quiet" }, "The origin is your own web server: the console cannot inject faults into it.");
   const show = () => {
@@ -85,7 +85,7 @@ function line({ name, of }, signal) {
   const state = h("b"), why = h("small"), told = h("p", { class: "told", role: "status" });
   const path = `v1/origins/${encodeURIComponent(of.name)}/breaker`;
   let wanted = "auto";
-  const command = () => `curl -X PUT ${adminOf(name)}/${path} -d ${quoted(JSON.stringify({ state: wanted }))}`;
+  const command = () => `curl -X PUT ${adminOf(name)}/${path} --oauth2-bearer "$TOKEN" -d ${quoted(JSON.stringify({ state: wanted }))}`;
   const order = (to) => action({ auto: "Auto", open: "Open", closed: "Close" }[to], { told, command: () => { wanted = to; return command(); },
     click: () => send("PUT", at(name, path), { state: to }) });
   const orders = { auto: order("auto"), open: order("open"), closed: order("closed") };

@@ -302,7 +302,7 @@ fn list_assumptions(options: &Options, requests: &SampledTrace, summary: &Summar
 
 fn describe_hosts(options: &Options) -> &'static str {
     if options.site.as_ref().is_some_and(|site| !site.separates_hosts()) {
-        return "the site's hosts share their objects (no preserve_host); other hosts have their own";
+        return "all hosts share their objects, as the site has neither hosts nor preserve_host";
     }
     "each host has its own objects"
 }

@@ -1,7 +1,7 @@
 //! The access control layers of a site, compiled once from its rules.
 //!
 //! All rules that match a request apply, in order. If several set the same layer, the last one
-//! wins.
+//! wins. Rate limits and the lists of `networks` add up instead.
 
 use meridian_config::site_rule::SiteRule;
 use meridian_config::site_rule::forward_auth::AuthScope;

@@ -18,6 +18,15 @@ pub struct Networks {
     deny_countries: Box<[Country]>,
 }
 
+/// Where a client is.
+#[derive(Debug, Clone, Copy)]
+pub struct NetworkClient {
+    pub address: IpAddr,
+    pub country: Option<Country>,
+    /// `address` is that of a load balancer that the edge does not trust.
+    pub is_behind_balancer: bool,
+}
+
 /// Why a client is denied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Denial {
@@ -50,30 +59,45 @@ impl Networks {
         self.is_blank || !self.allow.is_empty() || !self.allow_countries.is_empty()
     }
 
-    /// Why the client is denied, if it is. `country` is called only if the rule names countries.
-    pub fn find_denial(
-        &self,
-        address: IpAddr,
-        is_behind_balancer: bool,
-        country: impl FnOnce() -> Option<Country>,
-    ) -> Option<Denial> {
-        let has_countries = !self.allow_countries.is_empty() || !self.deny_countries.is_empty();
-        let country = has_countries.then(country).flatten();
-        let is_in = |countries: &[Country]| country.is_some_and(|code| countries.contains(&code));
-        if self.deny.contains(address) || is_in(&self.deny_countries) {
-            return Some(Denial::Listed);
+    /// Whether its allow list replaces those of earlier rules. A country does not: a rule that limits
+    /// a site to one would open the paths of an office to all of it.
+    pub fn has_allowed_networks(&self) -> bool {
+        !self.allow.is_empty()
+    }
+
+    pub fn has_deny_list(&self) -> bool {
+        !self.deny.is_empty() || !self.deny_countries.is_empty()
+    }
+
+    pub fn has_countries(&self) -> bool {
+        !self.allow_countries.is_empty() || !self.deny_countries.is_empty()
+    }
+
+    pub fn check_deny_lists(&self, client: &NetworkClient) -> Result<(), Denial> {
+        if self.deny.contains(client.address) || client.is_in(&self.deny_countries) {
+            return Err(Denial::Listed);
         }
+        Ok(())
+    }
+
+    pub fn check_allow_lists(&self, client: &NetworkClient) -> Result<(), Denial> {
         if !self.has_allow_list() {
-            return None;
+            return Ok(());
         }
-        if is_behind_balancer {
-            return Some(Denial::BehindBalancer);
+        if client.is_behind_balancer {
+            return Err(Denial::BehindBalancer);
         }
-        if self.allow.contains(address) || is_in(&self.allow_countries) {
-            return None;
+        if self.allow.contains(client.address) || client.is_in(&self.allow_countries) {
+            return Ok(());
         }
-        let is_unknown = !self.allow_countries.is_empty() && country.is_none();
-        Some(if is_unknown { Denial::Unknown } else { Denial::NotListed })
+        let is_unknown = !self.allow_countries.is_empty() && client.country.is_none();
+        Err(if is_unknown { Denial::Unknown } else { Denial::NotListed })
+    }
+}
+
+impl NetworkClient {
+    fn is_in(&self, countries: &[Country]) -> bool {
+        self.country.is_some_and(|country| countries.contains(&country))
     }
 }
 
@@ -107,7 +131,9 @@ mod tests {
         for (text, address, country, want) in rows {
             let rule = Networks::new(&toml::from_str(text).unwrap()).unwrap();
             let country = country.and_then(Country::from_code);
-            let found = rule.find_denial(address.parse().unwrap(), false, || country);
+            let address = address.parse().unwrap();
+            let client = NetworkClient { address, country, is_behind_balancer: false };
+            let found = rule.check_deny_lists(&client).and(rule.check_allow_lists(&client)).err();
             assert_eq!(found, want, "{text} for {address} of {country:?}");
         }
         assert!(Networks::new(&Config::default()).is_none());

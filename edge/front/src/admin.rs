@@ -18,6 +18,7 @@ use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::node_problem::{FrontStatus, Problems};
 use meridian_control_wire::problem::ErrorCode;
 use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_http::loopback::check_open_read;
 use meridian_edge_http::server::api::ApiHandler;
 use meridian_edge_http::server::connection::Connection;
 
@@ -44,7 +45,11 @@ impl ApiHandler for AdminHandler {
             let response = match path {
                 "/v1/reload" => self.reload(&request, &connection).await,
                 "/v1/upgrade" => self.upgrade(&request, &connection).await,
-                "/metrics" if !self.front.config.require_read_token => handle_read(self, &request),
+                "/metrics" if !self.front.config.require_read_token => {
+                    check_open_read(connection.client_ip(), &request)
+                        .map_err(|detail| ApiError::new(ErrorCode::ForeignRequest, detail))
+                        .and_then(|()| handle_read(self, &request))
+                }
                 "/metrics" | "/v1/status" => self
                     .authorize(&request, &connection, Scope::Read)
                     .and_then(|_operator| handle_read(self, &request)),

@@ -1,5 +1,7 @@
 //! Protects loopback listeners from web pages, by the rules of [`meridian_config::loopback`].
 
+use std::net::IpAddr;
+
 use http::uri::Authority;
 use http::{HeaderValue, Request};
 use meridian_config::loopback::LoopbackGuard;
@@ -18,5 +20,14 @@ pub fn check_request<B>(guard: &LoopbackGuard, request: &Request<B>) -> Result<(
     }
     let authority = request.uri().authority().map(Authority::as_str);
     let header = |name: &str| request.headers().get(name).map(HeaderValue::as_bytes);
-    guard.check(request.method().as_str(), authority, header)
+    guard.check(authority, header)
+}
+
+/// Checks a read that needs no token. `peer` decides, because a browser on this machine also reaches
+/// a listener that is bound to all addresses.
+///
+/// # Errors
+/// As for [`check_request`].
+pub fn check_open_read<B>(peer: IpAddr, request: &Request<B>) -> Result<(), String> {
+    check_request(&LoopbackGuard::new((peer, 0).into()), request)
 }

@@ -66,7 +66,8 @@ pub(crate) enum Halt {
 
 /// A layer with its settings, and the index of its rule if it is an access rule.
 enum Step<'s> {
-    Networks(usize, &'s meridian_edge_access::networks::Networks),
+    /// The allow lists and deny lists of all required rules.
+    Networks,
     Cors(&'s meridian_edge_access::cors::Cors),
     /// The rate limits of all required rules.
     Limits,
@@ -82,7 +83,10 @@ impl Step<'_> {
     /// Adds to `passed` the access rules that this step checks.
     fn add_passed(&self, required: &AccessRules, passed: &mut AccessRules) {
         match self {
-            Self::Networks(index, _) => passed.networks.insert(*index),
+            Self::Networks => {
+                passed.networks = passed.networks.union(required.networks);
+                passed.denied = passed.denied.union(required.denied);
+            }
             Self::Limits => passed.limits = passed.limits.union(required.limits),
             Self::Signed(index, _) => passed.signed.insert(*index),
             Self::Passwords(index, _) => passed.basic_auth.insert(*index),
@@ -113,7 +117,6 @@ fn find_step<'s>(
         is_next.then_some(step)
     };
     let layers = |index: usize| access_rules.get(index);
-    let networks = |index| Some(Step::Networks(index, layers(index)?.networks.as_ref()?.as_ref()?));
     let signed = |index| Some(Step::Signed(index, layers(index)?.signed.as_ref()?.as_ref()?));
     let passwords =
         |index| Some(Step::Passwords(index, layers(index)?.passwords.as_ref()?.as_ref()?));
@@ -134,7 +137,7 @@ fn find_step<'s>(
             .find_map(|index| Some((index, layers(index)?.respond.as_ref()?)))?;
         Some(Step::Respond(index, last.as_ref()?))
     };
-    (required.networks.indices().find_map(|index| take(networks(index))))
+    take((!required.networks.union(required.denied).is_empty()).then_some(Step::Networks))
         .or_else(|| take(cors()))
         .or_else(|| take((!required.limits.is_empty()).then_some(Step::Limits)))
         .or_else(|| required.signed.indices().find_map(|index| take(signed(index))))
@@ -188,16 +191,23 @@ pub(crate) fn check_request(
 
 /// Adds to `guards` the access rules that protect this URL. Only clients with the same `guards`
 /// share Cache API entries, so the Cache API cannot bypass access rules.
-fn add_guards(guards: &mut RuleSet, site: &Site, rules: &AccessRules, state: &RequestState<'_>) {
+fn add_guards(
+    guards: &mut RuleSet,
+    site: &Site,
+    rules: &AccessRules,
+    passed: &AccessRules,
+    state: &RequestState<'_>,
+) {
     if site.function.is_none() && state.subrequest.is_none() || !site.rules.has_access_rules() {
         return;
     }
     // Signatures and auth services authorize one URL only, so they count even if already in
-    // `guards`.
+    // `guards`. So does an allow list whose rule is there only for its deny list.
     let added = rules
-        .networks
+        .denied
         .union(rules.basic_auth)
         .without(*guards)
+        .union(rules.networks.without(passed.networks))
         .union(rules.auth)
         .union(rules.signed);
     if let Some(sources) = state.cache_sources().filter(|_| !added.is_empty()) {
@@ -252,7 +262,7 @@ fn check_url(
             &state.visitor,
         );
         *auth_aliases = aliases;
-        add_guards(guards, site, &all, state);
+        add_guards(guards, site, &all, passed, state);
         if !*is_restricted && audience::is_restricted(site, &all, request) {
             *is_restricted = true;
             progress.is_private = true;
@@ -277,8 +287,8 @@ fn check_url(
         step.add_passed(&required, &mut progress.pending);
         let credentials = &mut progress.access.credentials;
         let decision = match step {
-            Step::Networks(_, rule) => {
-                networks::check_network(core, site, rule, request, state, credentials)
+            Step::Networks => {
+                networks::check_network(core, site, &required, request, state, credentials)
             }
             Step::Cors(rule) => cors::check_cors(core, site, rule, request),
             Step::Limits => {

@@ -99,6 +99,8 @@ pub struct Edge {
     pub clock: SharedClock,
     /// Addresses for clients, `host:port`: the listener and the public URL.
     pub authorities: Vec<String>,
+    /// The `X-Forwarded-Host` of cache fetches for a default site without `hosts` or `preserve_host`.
+    pub usual_host: Option<String>,
     /// The host and port of `site_url`.
     pub site_host: Option<String>,
     /// In a local CDN: each name of the listener, and that name with the port of `site_url`.
@@ -307,17 +309,6 @@ impl Edge {
         self.authorities.iter().any(|configured| *configured == folded)
             || site.has_host(host)
             || site.has_host(&folded)
-    }
-
-    /// `authority` without its port, unless clients are known to reach this edge at that port.
-    pub(crate) fn strip_unknown_port<'a>(&self, authority: &'a str) -> &'a str {
-        let host = without_port(authority).unwrap_or(authority);
-        let port = authority.get(host.len()..).unwrap_or_default();
-        let is_known =
-            self.authorities.iter().chain(&self.site_host).any(|own| own.ends_with(port))
-                || port.trim_start_matches(':').parse() == Ok(self.https_port)
-                    && self.https_port != 443;
-        if is_known { authority } else { host }
     }
 
     pub fn replace_sites(&self, sites: Sites) {

@@ -3,6 +3,7 @@
 use http::HeaderName;
 use http::header::{self, AUTHORIZATION, COOKIE};
 
+use crate::claims::{Claim, classify_claim};
 use crate::policy::Policy;
 use crate::storable::NotStorable;
 
@@ -46,7 +47,10 @@ pub fn is_credential_header(name: &HeaderName) -> bool {
         | header::USER_AGENT => false,
         _ => {
             let name = name.as_str();
-            !name.starts_with("sec-") && name != "priority" && has_credential_word(name)
+            if name.starts_with("sec-") || name == "priority" {
+                return false;
+            }
+            has_credential_word(name) || classify_claim(name) == Some(Claim::User)
         }
     }
 }

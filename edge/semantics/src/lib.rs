@@ -6,7 +6,7 @@
 //! | [`verdict`] | whether a response is cached, and its effect on older ones |
 //! | [`fallback`] | whether a cached response may replace a failure |
 //! | [`audience`] | which clients a cached response is for |
-//! | [`identity`] | the credentials of a request |
+//! | [`identity`], [`claims`] | the credentials of a request, and what a proxy says about its client |
 //! | [`content_kind`], [`event_stream`] | whether a response is a page, a static asset or a stream |
 //! | [`update`] | a cached head merged with a 304 |
 //! | [`migration`] | the current rules for a response that an earlier release has cached |
@@ -45,6 +45,7 @@ pub mod migration;
 pub mod verdict;
 
 pub mod audience;
+pub mod claims;
 pub mod content_kind;
 pub mod event_stream;
 pub mod identity;

@@ -1,8 +1,15 @@
 //! Which access rules apply to a URL: `networks`, `limits`, `signed`, `basic_auth`, `forward_auth`, and
 //! `respond` with an error.
+//!
+//! # Invariants
+//! - A rule that only restricts admits no client that the other rules refuse.
+
+#[cfg(test)]
+mod tests;
 
 use http::{HeaderMap, Method, Uri};
 use meridian_edge_access::layers::Layers;
+use meridian_edge_access::networks::{Denial, NetworkClient, Networks};
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::unkeyed_input::OverriddenParts;
 
@@ -17,7 +24,10 @@ use crate::visitor::Visitor;
 /// A set of rules for each kind of check.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct AccessRules {
+    /// The rules whose allow lists apply.
     pub networks: RuleSet,
+    /// The rules whose deny lists apply.
+    pub denied: RuleSet,
     pub limits: RuleSet,
     pub signed: RuleSet,
     pub basic_auth: RuleSet,
@@ -101,15 +111,34 @@ impl AccessRules {
         if matches.aliases.is_empty() && matches.interpretations().all(|rules| rules.is_empty()) {
             return Self::default();
         }
+        let allowed = select_last(access_rules, matches, read_allowed_networks);
         Self {
-            networks: select_last(access_rules, matches, |layers| layers.networks.as_ref()),
-            limits: select_limits(access_rules, matches),
-            signed: select_last(access_rules, matches, |layers| layers.signed.as_ref()),
-            basic_auth: select_last(access_rules, matches, |layers| layers.passwords.as_ref()),
-            auth: select_last(access_rules, matches, |layers| layers.auth.as_ref()),
-            miss_auth: select_last(access_rules, matches, |layers| layers.miss_auth.as_ref()),
-            blocks: select_last(access_rules, matches, |layers| layers.block.as_ref()),
+            networks: allowed.union(select_all(access_rules, matches, read_allowed_countries)),
+            denied: select_all(access_rules, matches, read_deny_lists),
+            limits: select_all(access_rules, matches, |layers| read_setting(&layers.limits)),
+            signed: select_last(access_rules, matches, |layers| read_setting(&layers.signed)),
+            basic_auth: select_last(access_rules, matches, |layers| {
+                read_setting(&layers.passwords)
+            }),
+            auth: select_last(access_rules, matches, |layers| read_setting(&layers.auth)),
+            miss_auth: select_last(access_rules, matches, |layers| read_setting(&layers.miss_auth)),
+            blocks: select_last(access_rules, matches, |layers| read_setting(&layers.block)),
         }
+    }
+
+    /// Whether [`Self::check_networks`] needs the client's country.
+    pub fn needs_country(&self, site: &CompiledSite) -> bool {
+        list_networks(site, self.networks.union(self.denied)).any(Networks::has_countries)
+    }
+
+    /// Checks a client against the deny lists and the allow lists.
+    pub fn check_networks(
+        &self,
+        site: &CompiledSite,
+        client: &NetworkClient,
+    ) -> Result<(), Denial> {
+        list_networks(site, self.denied).try_for_each(|lists| lists.check_deny_lists(client))?;
+        list_networks(site, self.networks).try_for_each(|lists| lists.check_allow_lists(client))
     }
 
     /// The rules of `self` that are not in `other`.
@@ -117,6 +146,7 @@ impl AccessRules {
     pub fn without(self, other: Self) -> Self {
         Self {
             networks: self.networks.without(other.networks),
+            denied: self.denied.without(other.denied),
             limits: self.limits.without(other.limits),
             signed: self.signed.without(other.signed),
             basic_auth: self.basic_auth.without(other.basic_auth),
@@ -130,6 +160,7 @@ impl AccessRules {
     pub fn union(self, other: Self) -> Self {
         Self {
             networks: self.networks.union(other.networks),
+            denied: self.denied.union(other.denied),
             limits: self.limits.union(other.limits),
             signed: self.signed.union(other.signed),
             basic_auth: self.basic_auth.union(other.basic_auth),
@@ -140,40 +171,83 @@ impl AccessRules {
     }
 }
 
-/// The rules in `among` that have this setting, in reverse order, each with whether it restricts
-/// (`false`: the setting is `{}`).
-fn rules_with_setting<'g, T: 'g>(
-    access_rules: &'g [Layers],
+fn list_networks(site: &CompiledSite, rules: RuleSet) -> impl Iterator<Item = &Networks> {
+    rules.indices().filter_map(|index| site.access_rules.get(index)?.networks.as_ref()?.as_ref())
+}
+
+/// What a rule does for one kind of check.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    Restricts,
+    /// It lifts the restrictions of earlier rules, as `{}` does.
+    Cancels,
+}
+
+/// `None`: the rule has no part in this kind of check.
+type ReadEffect = fn(&Layers) -> Option<Effect>;
+
+const fn read_setting<T>(setting: &Option<Option<T>>) -> Option<Effect> {
+    match setting {
+        Some(Some(_)) => Some(Effect::Restricts),
+        Some(None) => Some(Effect::Cancels),
+        None => None,
+    }
+}
+
+fn read_allowed_networks(layers: &Layers) -> Option<Effect> {
+    match layers.networks.as_ref()? {
+        Some(lists) => lists.has_allowed_networks().then_some(Effect::Restricts),
+        None => Some(Effect::Cancels),
+    }
+}
+
+/// For the allow lists without a network, which add up until a list of networks replaces them.
+fn read_allowed_countries(layers: &Layers) -> Option<Effect> {
+    match layers.networks.as_ref()? {
+        Some(lists) if !lists.has_allowed_networks() => {
+            lists.has_allow_list().then_some(Effect::Restricts)
+        }
+        Some(_) | None => Some(Effect::Cancels),
+    }
+}
+
+fn read_deny_lists(layers: &Layers) -> Option<Effect> {
+    match layers.networks.as_ref()? {
+        Some(lists) => lists.has_deny_list().then_some(Effect::Restricts),
+        None => Some(Effect::Cancels),
+    }
+}
+
+/// The rules in `among` that have an effect, in reverse order.
+fn list_effects(
+    access_rules: &[Layers],
     among: RuleSet,
-    setting: impl Fn(&'g Layers) -> Option<&'g Option<T>>,
-) -> impl Iterator<Item = (usize, bool)> {
-    let indices = among.indices().rev();
-    indices.filter_map(move |index| Some((index, setting(access_rules.get(index)?)?.is_some())))
+    read: ReadEffect,
+) -> impl Iterator<Item = (usize, Effect)> {
+    among.indices().rev().filter_map(move |index| Some((index, read(access_rules.get(index)?)?)))
 }
 
 /// Selects the last rule with the setting for each interpretation of the path, plus each rule for a
 /// path alias that no later rule overrides.
-fn select_last<'g, T: 'g>(
-    access_rules: &'g [Layers],
-    matches: &AccessMatches,
-    setting: impl Fn(&'g Layers) -> Option<&'g Option<T>> + Copy,
-) -> RuleSet {
-    let applies =
-        |(index, restricts): &(usize, bool)| *restricts || matches.cancelling.contains(*index);
+fn select_last(access_rules: &[Layers], matches: &AccessMatches, read: ReadEffect) -> RuleSet {
+    let applies = |(index, effect): &(usize, Effect)| {
+        *effect == Effect::Restricts || matches.cancelling.contains(*index)
+    };
     let last = matches
         .interpretations()
-        .filter_map(|matched| rules_with_setting(access_rules, matched, setting).find(applies));
-    let aliases = rules_with_setting(access_rules, matches.aliases.union(matches.exact), setting);
+        .filter_map(|matched| list_effects(access_rules, matched, read).find(applies));
+    let aliases = list_effects(access_rules, matches.aliases.union(matches.exact), read);
     let aliases = aliases.take_while(|(index, _)| !matches.exact.contains(*index));
     collect_restricting(last.chain(aliases))
 }
 
-/// Rate limits are cumulative: all matching rules apply, back to the last one that cancels those
+/// For settings that add up: selects all matching rules, back to the last one that cancels those
 /// before it.
-fn select_limits(access_rules: &[Layers], matches: &AccessMatches) -> RuleSet {
+fn select_all(access_rules: &[Layers], matches: &AccessMatches, read: ReadEffect) -> RuleSet {
     let back_to_cancel = |among: RuleSet, cancelling: RuleSet| {
-        let rules = rules_with_setting(access_rules, among, |layers| layers.limits.as_ref());
-        rules.take_while(move |(index, restricts)| *restricts || !cancelling.contains(*index))
+        list_effects(access_rules, among, read).take_while(move |(index, effect)| {
+            *effect == Effect::Restricts || !cancelling.contains(*index)
+        })
     };
     let direct =
         matches.interpretations().flat_map(|matched| back_to_cancel(matched, matches.cancelling));
@@ -181,7 +255,7 @@ fn select_limits(access_rules: &[Layers], matches: &AccessMatches) -> RuleSet {
     collect_restricting(direct.chain(aliases.filter(|(index, _)| matches.aliases.contains(*index))))
 }
 
-fn collect_restricting(rules: impl Iterator<Item = (usize, bool)>) -> RuleSet {
-    let restricting = rules.filter(|(_, restricts)| *restricts);
+fn collect_restricting(rules: impl Iterator<Item = (usize, Effect)>) -> RuleSet {
+    let restricting = rules.filter(|(_, effect)| *effect == Effect::Restricts);
     restricting.map(|(index, _)| index).collect()
 }

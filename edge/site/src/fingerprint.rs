@@ -22,7 +22,7 @@ use meridian_config::edge::Site as SiteConfig;
 
 use crate::fingerprint::aliases::PathAliases;
 use crate::fingerprint::change::ClassifiedSite;
-use crate::fingerprint::classes::{Classifier, Scope};
+use crate::fingerprint::classes::{Classifier, Scope, hash_usual_host};
 
 pub use self::change::Outdated;
 pub use self::classes::{Depth, EdgeOrigins};
@@ -44,6 +44,12 @@ pub fn compare_sites(
     let classify =
         |site| Classifier { site, scope: Scope::Edge(edge_origins), depth }.classify_site();
     classify(old).find_outdated(&classify(new))
+}
+
+/// Whether the responses that were cached for `old` may be those of any host of `site`, under the key
+/// of its first. Releases before 0.9.0 had no other host in the key, and did not record the first.
+pub fn may_mix_hosts(old: &SiteDigest, site: &SiteConfig) -> bool {
+    site.hosts.len() > 1 && hash_usual_host(site).is_some_and(|host| !old.members.contains(&host))
 }
 
 /// What the cached responses of one version of a site depend on.

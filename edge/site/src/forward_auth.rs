@@ -11,7 +11,8 @@ use http::header::{CONNECTION, HeaderMap, HeaderName, HeaderValue};
 use meridian_config::edge::Site as SiteConfig;
 use meridian_config::site_rule::forward_auth::{ForwardAuth, UrlHeader};
 use meridian_config::site_rule::rate_limits::LimitKey;
-use meridian_edge_base::message::unkeyed_input::{is_client_claim, is_same_name};
+use meridian_edge_base::message::unkeyed_input::is_same_name;
+use meridian_edge_semantics::claims::is_client_claim;
 use meridian_edge_upstream::server::Upstream;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 

@@ -10,7 +10,7 @@
 //! - [`identity`] and [`visitor`] who sends it
 //! - [`access_rules`] and [`signatures`] which checks it must pass
 //! - [`resolved`] and [`try_files`] other URLs with the same content
-//! - [`origin_links`] the origin's links to itself
+//! - [`forwarded_host`] which host the origin learns · [`origin_links`] the origin's links to itself
 //! - [`purge_keys`] and [`try_suffixes`] what a purge of a URL covers
 //! - [`fingerprint`] what a change of the site purges
 
@@ -19,6 +19,7 @@ pub mod compiled;
 pub mod evaluate;
 pub mod fingerprint;
 pub mod forward_auth;
+pub mod forwarded_host;
 pub mod identity;
 pub mod languages;
 pub mod origin_links;

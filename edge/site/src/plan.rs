@@ -19,7 +19,8 @@
 //! ```
 //!
 //! So `/a` shares nothing with `/b`, nor with other URLs that are rewritten to it. The host is empty
-//! without `preserve_host`. Keys are on disks and cross hops: their format must not change.
+//! without `preserve_host`. If the origin learns [another host](crate::forwarded_host) than usual, the
+//! scheme has a label `;host=`. Keys are on disks and cross hops: their format must not change.
 //!
 //! # Who shares it
 //! The clients with the same key, unless the rules for the last URL have `bypass`. But a page's
@@ -52,8 +53,8 @@ use meridian_edge_base::message::proxy_headers::PublicUrl;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_cache::purge::client_targets::ClientTargets;
 use meridian_edge_cache::store::key::{
-    CacheKey, KeyParts, add_client_targets, add_function_key, add_public_url, resource,
-    widen_to_path, write_key_with,
+    CacheKey, KeyParts, add_client_targets, add_forwarded_host, add_function_key, add_public_url,
+    resource, widen_to_path, write_key_with,
 };
 use meridian_edge_semantics::identity::{Credentials as _, is_credential_header};
 use meridian_edge_upstream::s3::object_path::fold_path;
@@ -61,6 +62,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::compiled::CompiledSite;
 use crate::evaluate::{find_rewrite, has_files, rule_input};
+use crate::forwarded_host::ClientHosts;
 use crate::identity::Requester;
 use crate::resolved::{Alias, Resolved};
 use crate::rules::{RuleInput, RuleSet, Separation, SiteRules, VariableValues};
@@ -108,12 +110,12 @@ pub struct FunctionUrl<'a> {
 #[derive(Clone, Copy)]
 pub struct KeyInput<'a> {
     scheme: &'a str,
-    /// The host with its port. Used only if the site passes the client's host to the origin.
+    /// The host with its port.
     host: Option<&'a str>,
     destination: &'a Destination<'a>,
     /// The request headers after [`Plan::edit_headers`].
     headers: &'a HeaderMap,
-    /// The port and path prefix that a trusted proxy reports.
+    /// The host, port and path prefix that a trusted proxy reports.
     public_url: Option<&'a PublicUrl>,
     /// The component that a function adds.
     function_part: Option<&'a str>,
@@ -247,7 +249,11 @@ impl Plan {
             write_parts(out, site, &parts, None, input.headers, self.rules);
         }
         add_client_targets(out, self.client_targets.as_deref());
-        if let Some(url) = input.public_url {
+        let KeyInput { scheme, host: authority, public_url, .. } = *input;
+        if let Some(host) = (ClientHosts { scheme, authority, public_url }).find_unusual(site) {
+            add_forwarded_host(out, &host);
+        }
+        if let Some(url) = public_url {
             add_public_url(out, url);
         }
         if let Some(part) = input.function_part {
@@ -644,7 +650,8 @@ impl<'a> KeyInput<'a> {
         destination: &'a Destination<'a>,
         headers: &'a HeaderMap,
     ) -> Self {
-        let host = if site.preserve_host { destination.authority(headers) } else { None };
+        let needs_host = site.preserve_host || !site.config.hosts.is_empty();
+        let host = if needs_host { destination.authority(headers) } else { None };
         Self::for_host(scheme, host, destination, headers)
     }
 

@@ -311,8 +311,7 @@ fn list_most_used(edge: &Edge, max: usize) -> Vec<SeedUrl> {
     let to_seed = |stored: CacheObject| {
         let resource = key::resource(stored.key()).split_targets().last()?; // the client-facing URL
         let site_host = sites.by_name(resource.site).and_then(|site| site.first_host());
-        let host = Some(resource.host).filter(|host| !host.is_empty());
-        let host = host.or(site_host);
+        let host = key::find_host(stored.key()).or(site_host);
         let scheme = key::scheme(stored.key());
         let host = host.map(|host| format!("{scheme}://{host}")).unwrap_or_default();
         let url = SeedUrl::new(format!("{host}{}", resource.target)).ok()?;

@@ -22,6 +22,12 @@ pub(super) fn list_authorities(config: &EdgeConfig) -> Vec<String> {
         .collect()
 }
 
+/// An edge's own `public_url` names the site only if no other edge gets its responses.
+pub(super) fn find_usual_host(config: &EdgeConfig) -> Option<String> {
+    let own = config.public_url.as_deref().filter(|_| config.shield.is_none());
+    config.site_url.as_deref().or(own)?.split('/').nth(2).map(str::to_owned)
+}
+
 /// Empty unless the edge and `site_host` have the same loopback address, as under `meridian up`.
 pub(super) fn list_site_aliases(
     listen: SocketAddr,

@@ -5,7 +5,7 @@ use std::fs;
 use meridian_config::shared::{Scope, Token};
 use serde_json::Value;
 
-use crate::client::Client;
+use crate::client::{Client, OPERATOR};
 use crate::server::{Running, config, sample};
 
 #[tokio::test]
@@ -45,6 +45,13 @@ async fn explains_unknown_paths_and_methods() {
 }
 
 #[tokio::test]
+async fn changes_on_loopback_need_a_token() {
+    let origin = Running::sample().await;
+    let mut client = Client::connect(origin.addresses.admin).await;
+    assert_eq!(client.exchange("DELETE", "/v1/faults", &[]).await.status, 401);
+}
+
+#[tokio::test]
 async fn changes_beyond_loopback_need_a_token() {
     let origin = Running::start(|dir| {
         let file = dir.join("token");
@@ -70,7 +77,7 @@ async fn changes_beyond_loopback_need_a_token() {
 }
 
 #[tokio::test]
-async fn loopback_refuses_foreign_names_and_pages() {
+async fn loopback_refuses_foreign_names() {
     let origin = Running::start(|_| {
         let mut config = config(sample());
         config.admin_hosts = vec!["origin.internal".parse().unwrap()];
@@ -80,23 +87,21 @@ async fn loopback_refuses_foreign_names_and_pages() {
     origin.fault(r#"{"path":"/none","status":503}"#).await;
     let port = origin.addresses.admin.port();
     let mut client = Client::connect(origin.addresses.admin).await;
-    let own = format!("Origin: http://localhost:{port}");
     let foreign = "403 foreign_request";
     let rows = [
         (format!("127.0.0.1:{port}"), "", "200"),
         (format!("localhost:{port}"), "", "200"),
         (format!("[::1]:{port}"), "", "200"),
         (format!("origin.internal:{port}"), "", "200"),
-        (format!("localhost:{port}"), own.as_str(), "200"),
         (format!("alias.example:{port}"), "", "200"),
         (format!("evil.example:{port}"), "Accept-Language: en", foreign),
         ("evil.example".to_owned(), "User-Agent: Mozilla/5.0", foreign),
-        (format!("localhost:{port}"), "Origin: https://evil.example", foreign),
-        (format!("localhost:{port}"), "Sec-Fetch-Site: cross-site", foreign),
     ];
     for (host, field, want) in rows {
         origin.fault(r#"{"path":"/none","status":503}"#).await;
-        let head = format!("DELETE /v1/faults HTTP/1.1\r\nHost: {host}\r\n{field}");
+        let head = format!(
+            "DELETE /v1/faults HTTP/1.1\r\nHost: {host}\r\nAuthorization: Bearer {OPERATOR}\r\n{field}"
+        );
         client.send(format!("{}\r\n\r\n", head.trim_end())).await;
         let answer = client.answer("DELETE").await;
         let got = match answer.status {

@@ -11,6 +11,9 @@ use tokio::time::timeout;
 /// Time limit of a test; nothing here takes a tenth of it.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(120);
 
+/// A token that every origin of these tests accepts for changes.
+pub(crate) const OPERATOR: &str = "operator-0123456789abcdef";
+
 /// A connection.
 pub(crate) struct Client {
     pub(crate) stream: TcpStream,
@@ -77,8 +80,9 @@ impl Client {
 
     pub(crate) async fn send_json(&mut self, method: &str, target: &str, body: &str) -> Answer {
         let length = body.len();
-        let head =
-            format!("{method} {target} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}");
+        let head = format!(
+            "{method} {target} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {OPERATOR}\r\nContent-Length: {length}"
+        );
         self.send(format!("{head}\r\n\r\n{body}")).await;
         self.answer(method).await
     }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use meridian_config::origin::{Content, Limits, Log, Orders, Origin, Releases, Rule};
 use meridian_config::shared::traces::Traces;
+use meridian_config::shared::{Scope, Token};
 use meridian_origin::error::RunError;
 use meridian_origin::{Addresses, bind_with};
 use rand::SeedableRng;
@@ -15,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::client::{Answer, Client, DEADLINE};
+use crate::client::{Answer, Client, DEADLINE, OPERATOR};
 
 /// An origin that serves.
 pub(crate) struct Running {
@@ -23,6 +24,7 @@ pub(crate) struct Running {
     pub(crate) stop: CancellationToken,
     task: JoinSet<Result<(), RunError>>,
     dir: TempDir,
+    _token_dir: TempDir,
 }
 
 /// A minimal configuration.
@@ -101,12 +103,21 @@ impl Running {
 
     /// Starts the origin that `configure` returns; its folder lives as long as the origin.
     pub(crate) async fn start(configure: impl FnOnce(&Path) -> Origin) -> Self {
-        let dir = TempDir::new().unwrap();
-        let origin = bind_with(configure(dir.path()), StdRng::seed_from_u64(7)).await.unwrap();
+        let [dir, token_dir] = [(); 2].map(|()| TempDir::new().unwrap());
+        let mut config = configure(dir.path());
+        let file = token_dir.path().join("token");
+        fs::write(&file, OPERATOR).unwrap();
+        config.token.push(Token {
+            name: "operator".into(),
+            scopes: vec![Scope::Operate],
+            sites: None,
+            file,
+        });
+        let origin = bind_with(config, StdRng::seed_from_u64(7)).await.unwrap();
         let (addresses, stop) = (origin.addresses(), CancellationToken::new());
         let mut task = JoinSet::new();
         task.spawn(origin.serve(stop.clone()));
-        Self { addresses, stop, task, dir }
+        Self { addresses, stop, task, dir, _token_dir: token_dir }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {

@@ -1,4 +1,4 @@
-//! The nodes that `init` and `join` of 0.3.0 and 0.7.0 made, with their site history and disk cache.
+//! The nodes that `init` and `join` of 0.3.0, 0.7.0 and 0.8.0 made, with their site history and disk cache.
 
 use std::fs;
 use std::time::SystemTime;
@@ -16,6 +16,7 @@ use super::{lacks, released, unpack, upgrade_sites};
 
 const V0_3: &str = "../00dd6080";
 const V0_7: &str = "../a0efdb4d";
+const V0_8: &str = "../c5e5e84d";
 
 fn read_recording(release: &str, file: &str) -> Value {
     serde_json::from_slice(&fs::read(released(release).join(file)).unwrap()).unwrap()
@@ -173,4 +174,26 @@ async fn the_sites_of_0_7_0_keep_their_history_settings_and_secrets() {
     let old = cluster.run_command("config set site/old default_ttl=8m").await;
     assert_eq!(old["value"]["upstream"][0]["max_headers"], 99, "{old:#}");
     assert!(old["value"].get("default_lifetime").is_none(), "{old:#}");
+}
+
+#[tokio::test]
+async fn the_sites_of_0_8_0_load_and_their_deny_lists_open_nothing() {
+    let cluster = Joined::start(V0_8).await;
+    cluster.origin.script_default(ok("page"));
+    cluster.roll_back(V0_8).await;
+    assert_eq!(cluster.get("/page").await.text(), "page");
+    assert_eq!(cluster.origin.requests("/page")[0].header("x-key"), Some("recorded-secret"));
+    assert_eq!(cluster.get("/admin/users").await.status, 403);
+}
+
+#[tokio::test]
+async fn check_warns_of_the_rules_that_tune_0_8_0_wrote() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("site.toml");
+    let text = fs::read_to_string(released(V0_8).join("shop.toml")).unwrap();
+    fs::write(&file, text.replace(r#"origins = ["origin-1"]"#, "origin = 'http://127.0.0.1:1'"))
+        .unwrap();
+    let ended = Process::run(&["check", file.to_str().unwrap()]).await;
+    assert!(ended.status.success(), "{ended:?}");
+    assert_eq!(ended.stdout.matches("is from tune 0.8.0").count(), 2, "{ended:?}");
 }

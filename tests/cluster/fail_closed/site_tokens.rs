@@ -324,3 +324,21 @@ async fn a_single_edge_confines_purges_also_over_loopback() {
     let open = list_open_routes("edge", edge.admin(), SHOP, "").await;
     assert!(open.iter().all(|route| route.starts_with("GET ")), "{open:?}");
 }
+
+#[tokio::test]
+async fn a_site_token_does_not_overwrite_the_file_of_a_job() {
+    let origin = start_origin().await;
+    let cluster = start(&origin, "cp").await;
+    let file = cluster.home().join("shop.toml");
+    let name = file.to_str().unwrap();
+    let text = cluster.run_ok(&["site", "get", "shop"]).await;
+    fs::write(&file, &text).unwrap();
+    cluster.run_ok(&["site", "remove", "shop"]).await;
+    cluster.run_ok(&["site", "put", "shop", name, "--home=config/shop.toml"]).await;
+    fs::write(&file, format!("stale_max = '2d'\n{text}")).unwrap();
+    let ended = run_as_shop(&cluster, &["site", "put", "shop", name]).await;
+    assert!(
+        !ended.status.success() && ended.stderr.contains("is defined in config/shop.toml"),
+        "{ended:?}"
+    );
+}

@@ -395,6 +395,7 @@ async fn a_purged_page_does_not_return_with_its_host() {
             continue;
         }
         assert_reply(&get(edge, "blog", "/page").await, "1", &[]);
+        assert_reply(&get(edge, "shop", "/page").await, "1", &[]);
         // Only once, and the site still caches.
         put_site(&cluster, &format!("other-{restarts}"), &pages.origin, "").await;
         assert_reply(&get(edge, "shop", "/page").await, "1", &["; hit"]);

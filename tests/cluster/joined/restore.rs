@@ -206,6 +206,12 @@ async fn a_backup_of_0_7_0_restores_its_cluster() {
     assert!(!restored.stderr.contains("new cluster"), "{restored:?}");
 }
 
+#[tokio::test]
+async fn a_backup_of_0_8_0_restores_its_cluster() {
+    let restored = restore_released_backup("c5e5e84d", &[]).await;
+    assert!(!restored.stderr.contains("new cluster"), "{restored:?}");
+}
+
 /// Checks that the recorded site, its secret and the drain return. Returns the output of `init`.
 async fn restore_released_backup(commit: &str, flags: &[&str]) -> ProcessOutput {
     let backup =

@@ -9,6 +9,7 @@ use meridian_config::edge::Edge;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::process::Process;
+use meridian_tests::tokens::locate_generated_token;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled, timer};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -27,7 +28,7 @@ struct Shop {
     _process: Process,
     address: String,
     admin: String,
-    _home: TempDir,
+    home: TempDir,
 }
 
 impl Shop {
@@ -55,12 +56,14 @@ impl Shop {
                 Some((named(&line, "listen")?, format!("http://{}", named(&line, "admin")?)))
             })
             .await;
-        Self { _process: process, address, admin, _home: home }
+        Self { _process: process, address, admin, home }
     }
 
     async fn faults(&self, faults: Value) {
         let body = json!({ "faults": faults }).to_string();
-        let reply = Client::put_json(&format!("{}/v1/faults", self.admin), &body, None).await;
+        let token = std::fs::read_to_string(locate_generated_token(self.home.path(), "0")).unwrap();
+        let url = format!("{}/v1/faults", self.admin);
+        let reply = Client::put_json(&url, &body, Some(token.trim())).await;
         assert_eq!(reply.status, 200, "{reply:?}");
     }
 

@@ -174,3 +174,29 @@ async fn the_control_plane_purges_incompatible_sites_without_a_disk() {
     put_sites(&cluster, list_sites(&origin, true)).await;
     assert_eq!(list_old_pages(&origin, &edge, "new").await, KEPT);
 }
+
+#[tokio::test]
+async fn a_restart_with_another_origin_address_outdates_the_disk() {
+    let folder = tempfile::tempdir().unwrap();
+    let [old, new] = [ScriptedOrigin::start().await, ScriptedOrigin::start().await];
+    old.script("/page", ok("old").header("cache-control", "max-age=3600"));
+    new.script("/page", ok("new").header("cache-control", "max-age=3600"));
+    let mut edge = EdgeProcess::start(&old, |edge| {
+        add_disk(edge, folder.path());
+        edge.disk.as_mut().unwrap().min_uses = Some(1.try_into().unwrap());
+    })
+    .await;
+    wait_for_disk(&edge).await;
+    edge.get("/page").await;
+    wait_for_disk(&edge).await;
+    edge.restart(Signal::TERM).await;
+    wait_for_disk(&edge).await;
+    assert!(edge.get("/page").await.is_hit());
+
+    let file = edge.home().join("edge.toml");
+    let text = fs::read_to_string(&file).unwrap();
+    fs::write(&file, text.replace(&old.address(), &new.address())).unwrap();
+    edge.restart(Signal::TERM).await;
+    wait_for_disk(&edge).await;
+    assert_eq!(edge.get("/page").await.text(), "new");
+}

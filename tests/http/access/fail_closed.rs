@@ -7,7 +7,9 @@ use meridian_tests::process::{Process, Signal};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
-use crate::access::fixtures::{ANNA, PASSWORDS, cacheable, check_edge, function, get, rule, site};
+use crate::access::fixtures::{
+    ANNA, NETWORKS, OFFICE, PASSWORDS, cacheable, check_edge, function, get, rule, site,
+};
 
 const SITE: &str = "[[site]]\nname = 's'\ndefault = true\norigins = ['web']\n";
 
@@ -189,5 +191,19 @@ async fn a_protected_error_page_is_shown_only_to_clients_that_may_see_it() {
     {
         let reply = get(&edge, path, &[]).await;
         assert!(reply.status == want && reply.text() != "secret", "{path}: {reply:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_deny_list_opens_no_other_path() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(cacheable("page"));
+    for when in ["host = ['shop.example']", "method = ['GET']", "path = ['*.php']"] {
+        let deny = format!("[[rule]]\nwhen.{when}\nnetworks.deny = ['10.6.6.6']");
+        let edge = EdgeProcess::start(&origin, site(&(rule("/admin/*", NETWORKS) + &deny))).await;
+        for (address, want) in [(OFFICE.1, 200), ("10.6.6.6", 403), ("192.0.2.1", 403)] {
+            let headers = [("host", "shop.example"), (OFFICE.0, address)];
+            assert_eq!(get(&edge, "/admin/a.php", &headers).await.status, want, "{when} {address}");
+        }
     }
 }

@@ -209,3 +209,26 @@ async fn a_function_does_not_cache_headers_with_variables() {
     assert!(cached.cache_status().contains("cache-api"), "{cached:?}");
     assert_eq!(cached.header("x-client"), None);
 }
+
+#[tokio::test]
+async fn a_ttl_keeps_a_temporary_redirect_only_if_it_names_the_status() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_fn("", |seen| match seen.header("cookie") {
+        Some(_) => ok("photo"),
+        None => status(seen.path[1..4].parse().unwrap()).header("location", "/login"),
+    });
+    let rules = rule("*.jpg", "ttl = '30d'")
+        + "[[rule]]\nwhen.path = ['*/named']\nwhen.status = ['302']\nttl = '1h'";
+    let edge = EdgeProcess::start(&origin, site(&rules)).await;
+    for (path, is_kept) in [
+        ("/302.jpg", false),
+        ("/303.jpg", false),
+        ("/307.jpg", false),
+        ("/301.jpg", true),
+        ("/302/named", true),
+    ] {
+        get(&edge, path, &[]).await;
+        let reply = get(&edge, path, &[("cookie", "session=anna")]).await;
+        assert_eq!(reply.text() != "photo", is_kept, "{path}: {reply:?}");
+    }
+}

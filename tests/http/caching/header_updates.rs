@@ -72,10 +72,13 @@ async fn private_head_requests_do_not_update_the_store() {
     });
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     edge.get("/a").await;
-    for fields in [[("authorization", "Basic eDp5")], [("host", "evil.example")]] {
-        ask(&edge, Method::HEAD, "/a", &fields).await;
+    // The origin does not learn a host that is outside the cache key.
+    for (field, updates) in
+        [(("authorization", "Basic eDp5"), false), (("host", "evil.example"), true)]
+    {
+        ask(&edge, Method::HEAD, "/a", &[field]).await;
         let after = edge.get("/a").await;
-        assert!(!after.is_hit(), "{fields:?}: {}", after.cache_status());
+        assert_eq!(after.is_hit(), updates, "{field:?}: {}", after.cache_status());
         assert_ne!(after.header("x-told"), Some("evil.example"));
     }
 }

@@ -28,12 +28,13 @@ async fn each_valid_tag_can_be_purged() {
     let Followed { origin, replica, edge, .. } = followed(|_| {}).await;
     let long = "x".repeat(1_024);
     let longer = format!("{long}, {long}y, a\tb, c");
-    let lines: [(&str, &[u8], &[&str]); 6] = [
+    let lines: [(&str, &[u8], &[&str]); 7] = [
         ("cache-tag", "sale,été".as_bytes(), &["sale", "été"]),
         ("cache-tag", b"\xe9t\xe9,sale", &["été", "sale"]), // ISO-8859-1
         ("cache-tag", b" new arrivals , Sale", &["new arrivals", "Sale"]),
         ("cache-tag", longer.as_bytes(), &[&long, "c"]),
-        ("surrogate-key", "日本 a,b".as_bytes(), &["日本", "a,b"]),
+        ("surrogate-key", "日本 a,b".as_bytes(), &["日本", "a,b", "a", "b"]),
+        ("surrogate-key", b"shop, p-1, last", &["shop,", "shop", "p-1,", "p-1", "last"]),
         ("surrogate-key", b"a\tb", &["a", "b"]),
     ];
     for (n, (field, value, tags)) in lines.into_iter().enumerate() {
@@ -75,7 +76,7 @@ async fn edges_behind_a_shield_have_the_same_tags() {
     let lines: [(&str, &[u8], &[&str]); 3] = [
         ("cache-tag", "sale,été".as_bytes(), &["sale", "été"]),
         ("cache-tag", b"\xe9t\xe9, new arrivals", &["été", "new arrivals"]),
-        ("surrogate-key", "日本 a,b".as_bytes(), &["日本", "a,b"]),
+        ("surrogate-key", "日本 a,b".as_bytes(), &["日本", "a,b", "a", "b"]),
     ];
     for (n, (field, value, tags)) in lines.into_iter().enumerate() {
         let path = format!("/{n}");

@@ -38,12 +38,11 @@ async fn the_edge_identifies_the_client_to_the_origin() {
     ];
     let reply = Client::get_with(&format!("{}/a?x=%2f", edge.url()), &fields).await;
     let seen = &origin.requests("/a?x=%2F")[0];
-    let host = edge.url().strip_prefix("http://").unwrap();
     let rows: [(&str, Option<&str>); 13] = [
         ("host", Some(&origin.address())),
         ("x-forwarded-for", Some("127.0.0.1")),
         ("x-forwarded-proto", Some("http")),
-        ("x-forwarded-host", Some(host)),
+        ("x-forwarded-host", None),
         ("forwarded", None),
         ("x-original-url", None),
         ("x-http-method-override", None),
@@ -401,9 +400,12 @@ async fn hosts_outside_the_key_cannot_poison_the_cache() {
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let links = format!("{}/links", edge.url());
     assert_eq!(Client::get_with(&links, &[("host", "evil.example")]).await.text(), "nobody");
-    let own = edge.url().strip_prefix("http://").unwrap();
-    origin.script_fn("/own", |seen| ok(seen.header("x-forwarded-host").unwrap().to_owned()));
-    assert_eq!(edge.get("/own").await.text(), own, "the edge's own address may be told");
+    let url = "http://shop.example:8080".parse().ok();
+    let named = EdgeProcess::start(&origin, |edge| edge.public_url = url).await;
+    assert_eq!(
+        named.get_with("/links", &[("host", "evil.example")]).await.text(),
+        "shop.example:8080"
+    );
     for round in 1..=2 {
         edge.get("/varies").await;
         assert_eq!(origin.count("/varies"), round, "what varies by the edge's words is not shared");
@@ -411,7 +413,7 @@ async fn hosts_outside_the_key_cannot_poison_the_cache() {
 }
 
 #[tokio::test]
-async fn ports_outside_the_key_cannot_poison_the_cache() {
+async fn a_port_cannot_poison_the_cache() {
     keep_clients_on_http();
     let origin = ScriptedOrigin::start().await;
     for path in ["/forged", "/own"] {
@@ -425,9 +427,8 @@ async fn ports_outside_the_key_cannot_poison_the_cache() {
     })
     .await;
     for host in ["shop.example:666", "shop.example"] {
-        assert_eq!(edge.get_with("/forged", &[("host", host)]).await.text(), "shop.example");
+        assert_eq!(edge.get_with("/forged", &[("host", host)]).await.text(), host);
     }
-    assert_eq!(origin.count("/forged"), 1);
     let own = edge.address().replace("127.0.0.1", "shop.example");
     assert_eq!(edge.get_with("/own", &[("host", &own)]).await.text(), own);
 }

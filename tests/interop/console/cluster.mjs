@@ -13,7 +13,7 @@ const NAMED = '/<img src=x onerror=alert(1)>'
 export async function json (url, options) {
   const response = await fetch(url, options), file = response.headers.get('meridian-token-file')
   if (!file) return response.json()
-  return (await fetch(url, { headers: { authorization: `Bearer ${fs.readFileSync(file, 'utf8').trim()}` } })).json()
+  return (await fetch(url, { ...options, headers: { authorization: `Bearer ${fs.readFileSync(file, 'utf8').trim()}` } })).json()
 }
 
 // A tab that opened the link of `up`.
@@ -105,7 +105,7 @@ async function changing (place) {
   claim('the origin gets a fault', await failing(1), await screen.text())
   await screen.press('None')
   claim('and loses it', await failing(0), await screen.text())
-  await fetch(`${cluster.origins[0].admin}/v1/faults`, { method: 'DELETE' }) // whatever was found: others follow
+  await json(`${cluster.origins[0].admin}/v1/faults`, { method: 'DELETE' }) // whatever was found: others follow
 }
 
 async function loading (place) {

@@ -138,7 +138,9 @@ def check_alert(cluster, prometheus, alert, tested):
 def break_origin(cluster, prometheus, alerts):
     """An origin that cuts connections, then one that gets no requests: a panel and an alert say so."""
     origin = cluster["origins"][0]
-    ask(f"{origin['admin']}/v1/faults", {"faults": [{"path": "/broken", "reset": True}]}, "PUT")
+    url, faults = f"{origin['admin']}/v1/faults", {"faults": [{"path": "/broken", "reset": True}]}
+    token = Path(ask(url, faults, "PUT")[0]["meridian-token-file"]).read_text().strip()
+    ask(url, faults, "PUT", authorization=f"Bearer {token}")
     queries = [query for title, query in panels() if title in AFTER_A_FAULT]
 
     def noticed():

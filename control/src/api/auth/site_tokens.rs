@@ -17,6 +17,7 @@ use meridian_config::loopback::is_address;
 use meridian_control_node::tokens::{Denied, Grant};
 use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::purge::PurgeSpec;
+use meridian_control_wire::site_change::HOME_PREFIX;
 use meridian_control_wire::site_purge::{AllowedSite, DEFAULT_HOST, restrict_purge};
 use meridian_control_wire::steering::SiteQuery;
 use serde::Deserialize;
@@ -48,6 +49,10 @@ pub(in crate::api) fn check_route(
     match (endpoint.method, endpoint.path) {
         // These handlers restrict the purge or the response themselves.
         ("POST", "/v1/purges") | ("GET", "/v1/purges/{id}" | "/v1/config") => Ok(()),
+        // Commands refuse to change a site that lives in a file.
+        ("GET", "/v1/config/{key}") if name.starts_with(HOME_PREFIX) => {
+            grant.check_site(name.strip_prefix(HOME_PREFIX))
+        }
         ("GET" | "PUT", "/v1/config/{key}") | ("POST", "/v1/conflicts/{key}/resolve") => {
             grant.check_site(name.strip_prefix(SITE))
         }

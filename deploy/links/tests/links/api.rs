@@ -89,7 +89,7 @@ async fn refuses_foreign_names_and_pages() {
         ("GET", "Host: evil.example:1", 200, None),
         ("GET", "Host: evil.example:1\r\nAccept-Language: en", 403, Some("foreign_request")),
         ("POST", "Host: localhost:1", 401, Some("unauthorized")),
-        ("POST", "Host: localhost:1\r\nOrigin: http://localhost", 403, Some("foreign_request")),
+        ("POST", "Host: localhost:1\r\nOrigin: http://localhost", 401, Some("unauthorized")),
     ];
     for (method, fields, status, code) in rows {
         let (got, body) = rig.ask_with(method, "/v1/links", fields, r#"{"action":"heal"}"#).await;

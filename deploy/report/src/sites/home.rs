@@ -1,7 +1,6 @@
 //! A site has one home: the file that `site put --home` has named, or else the control plane if that
 //! has it, or else a file of the edges. Only sites of the control plane, and new ones, may be changed.
 
-use http::StatusCode;
 use meridian_control_wire::site_change::{HOME_PREFIX, SiteInFile, format_refusal};
 use serde_json::Value;
 
@@ -51,15 +50,11 @@ pub async fn list_file_sites(edges: &[Edge], name: &str) -> Vec<(String, SiteInF
     split_responses(responses.await).0
 }
 
-/// The register [`HOME_PREFIX`] of a site, if it has one that this token may read.
+/// The register [`HOME_PREFIX`] of a site, if it has one. A refusal to show it is an error.
 pub async fn read_home(control: &Client, name: &str) -> Result<Option<Value>, ClientError> {
     match control.get::<Value>(&format!("/v1/config/{HOME_PREFIX}{}", encode_query(name))).await {
         Ok(mut register) => Ok(register.get_mut("value").map(Value::take)),
-        Err(error)
-            if matches!(error.status(), Some(StatusCode::NOT_FOUND | StatusCode::FORBIDDEN)) =>
-        {
-            Ok(None)
-        }
+        Err(error) if error.is_not_found() => Ok(None),
         Err(error) => Err(error),
     }
 }

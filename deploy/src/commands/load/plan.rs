@@ -111,7 +111,7 @@ impl SiteRules for EdgeRules {
     }
 
     fn separates_hosts(&self) -> bool {
-        self.site.preserves_host()
+        self.site.preserves_host() || !self.site.hosts.is_empty()
     }
 
     fn find_slicing(&self) -> Slicing {

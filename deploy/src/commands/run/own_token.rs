@@ -35,15 +35,18 @@ impl OwnToken for Front {
 /// Replicas forward requests with their token, so they prefer one that all of them have.
 impl OwnToken for Control {
     fn find_incomplete_tokens(&mut self) -> Option<&mut Vec<Token>> {
-        let has_operator = self.token.iter().any(|token| token.scopes.contains(&Scope::Operate));
-        (!self.require_read_token && !has_operator).then_some(&mut self.token)
+        (!self.require_read_token && !has_operator(&self.token)).then_some(&mut self.token)
     }
 }
 
 impl OwnToken for Origin {
     fn find_incomplete_tokens(&mut self) -> Option<&mut Vec<Token>> {
-        None
+        (!has_operator(&self.token)).then_some(&mut self.token)
     }
+}
+
+fn has_operator(tokens: &[Token]) -> bool {
+    tokens.iter().any(|token| token.scopes.contains(&Scope::Operate))
 }
 
 /// Adds the generated token for the listener at `port`. A node that cannot write it still serves

@@ -1,7 +1,7 @@
-//! `X-Forwarded-Port`, `X-Forwarded-Prefix` and `X-Real-IP` of a trusted proxy.
+//! `X-Forwarded-Host`, `X-Forwarded-Port`, `X-Forwarded-Prefix` and `X-Real-IP` of a trusted proxy.
 //!
 //! # Invariants
-//! - Origins build URLs from port and prefix, so a shared fetch has exactly those that are in the
+//! - Origins build URLs from host, port and prefix, so a shared fetch has exactly those that are in the
 //!   cache key. A proxy that forwards its client's values then cannot poison the cache.
 //! - Repeated or malformed headers are dropped.
 
@@ -9,7 +9,9 @@ use std::net::IpAddr;
 use std::num::NonZeroU16;
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
+use meridian_edge_semantics::authority::is_authority;
 
+const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const X_FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 const X_FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 pub const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
@@ -20,9 +22,10 @@ const TRUSTED_PROXY: HeaderName = HeaderName::from_static("meridian-trusted-prox
 /// The max length of a prefix, in bytes.
 const MAX_PREFIX: usize = 256;
 
-/// The URL under which the proxy's client reaches the site, apart from scheme and host.
+/// The URL under which the proxy's client reaches the site, apart from the scheme.
 #[derive(Debug, Default, Clone)]
 pub struct PublicUrl {
+    host: Option<HeaderValue>,
     port: Option<NonZeroU16>,
     /// The port is 80 for `http`, or 443 for `https`. Such a port is omitted from the cache key, so
     /// that seeds work behind load balancers, which always send it.
@@ -39,7 +42,15 @@ impl PublicUrl {
         let has_default_port = port.is_some_and(|port| port.get() == default);
         let prefix = find_single(headers, &X_FORWARDED_PREFIX);
         let prefix = prefix.filter(|prefix| is_prefix(prefix.as_bytes())).cloned();
-        Self { port, has_default_port, prefix }
+        let host = find_single(headers, &X_FORWARDED_HOST);
+        let host = host.filter(|host| is_host(host.as_bytes())).cloned();
+        Self { host, port, has_default_port, prefix }
+    }
+
+    /// The host and port that the proxy's client has used.
+    #[inline]
+    pub fn host(&self) -> Option<&str> {
+        self.host.as_ref()?.to_str().ok()
     }
 
     /// The path prefix that the proxy has removed, if any.
@@ -52,7 +63,7 @@ impl PublicUrl {
         self.port.filter(|_| !self.has_default_port)
     }
 
-    /// The headers for upstream.
+    /// The port and the prefix for upstream.
     #[inline]
     pub fn to_headers(
         &self,
@@ -88,6 +99,11 @@ pub fn is_from_trusted_proxy(headers: &HeaderMap) -> bool {
 fn find_single<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h HeaderValue> {
     let mut lines = headers.get_all(name).iter();
     lines.next().filter(|_| lines.next().is_none())
+}
+
+/// Whether `text` is a host with an optional port, and has no separator of cache keys.
+fn is_host(text: &[u8]) -> bool {
+    is_authority(text) && !text.contains(&b';')
 }
 
 /// Whether `text` is a path that cannot be read as a host, and has no separator of cache keys.

@@ -4,21 +4,26 @@
 use percent_encoding::percent_decode;
 
 /// A name with one of these words is a secret, such as `access_key` or `accessKey`.
-const SECRET_WORDS: [&str; 16] = [
+const SECRET_WORDS: [&str; 21] = [
     "accesskey",
     "apikey",
     "auth",
     "authkey",
     "authorization",
     "credential",
+    "hdnea",
+    "hdnts",
     "hmac",
     "jwt",
     "key",
+    "md5",
+    "passkey",
     "passwd",
     "password",
     "secret",
     "session",
     "sig",
+    "sign",
     "signature",
     "token",
 ];

@@ -2,9 +2,8 @@
 //! against web cache poisoning.
 //!
 //! Headers that override the target, host or method are removed if the response may be shared, in
-//! every spelling that a gateway maps to the same variable. Headers in which proxies describe the
-//! client are always removed, as the edge sets them itself, from the connection or from a trusted
-//! proxy. Those that only a proxy can know, such as the user's name, pass only from a trusted one.
+//! every spelling that a gateway maps to the same variable. Those in which proxies describe the
+//! client are in [`meridian_edge_semantics::claims`].
 //! A response that allows one web origin is shared only with requests of that origin.
 //! Responses for ambiguous paths are not stored.
 //!
@@ -12,100 +11,11 @@
 //! `Accept-Language`, `User-Agent`, custom headers).
 
 use http::header::{self, HeaderMap, HeaderValue};
-use meridian_edge_http::overrides::{OVERRIDES, contains_name, fold_separator, has_prefix};
+use meridian_edge_http::overrides::{OVERRIDES, contains_name, fold_separator};
 
 /// Headers that are omitted when a request is echoed (RFC 9110 §9.3.8).
 pub const SENSITIVE: [header::HeaderName; 3] =
     [header::AUTHORIZATION, header::COOKIE, header::PROXY_AUTHORIZATION];
-
-/// Headers in which proxies describe a client and its connection. A client that sends them could
-/// impersonate another.
-const FORWARDING_HEADERS: [&str; 21] = [
-    "client-ip",
-    "front-end-https",
-    "proxy", // CGI exposes it as HTTP_PROXY
-    "true-client-ip",
-    "x-client-ip",
-    "x-cluster-client-ip",
-    "x-forwarded",
-    "x-forwarded-by",
-    "x-forwarded-for",
-    "x-forwarded-host",
-    "x-forwarded-method",
-    "x-forwarded-path",
-    "x-forwarded-port",
-    "x-forwarded-prefix",
-    "x-forwarded-proto",
-    "x-forwarded-scheme",
-    "x-forwarded-server",
-    "x-forwarded-ssl",
-    "x-forwarded-uri",
-    "x-real-ip",
-    "x-url-scheme",
-];
-
-/// Prefixes of the headers in which auth proxies and other CDNs say who the client is. Unlike
-/// [`FORWARDING_HEADERS`], the edge has no values of its own for them.
-const CLAIM_PREFIXES: [&str; 28] = [
-    "cf-access-authenticated-",
-    "cf-connecting-",
-    "cf-ipcountry",
-    "cf-pseudo-ipv4",
-    "client-cert",
-    "cloudfront-viewer-",
-    "fastly-client-ip",
-    "fly-client-ip",
-    "remote-",
-    "ssl-client-",
-    "tailscale-user-",
-    "x-amzn-mtls-",
-    "x-amzn-oidc-",
-    "x-appengine-user-",
-    "x-arr-clientcert",
-    "x-auth-request-",
-    "x-authentik-",
-    "x-azure-clientip",
-    "x-azure-socketip",
-    "x-client-cert",
-    "x-envoy-external-address",
-    "x-forwarded-",
-    "x-goog-authenticated-",
-    "x-ms-client-principal",
-    "x-original-forwarded-",
-    "x-remote-",
-    "x-ssl-",
-    "x-webauth-",
-];
-
-/// Whether only a trusted proxy may send this header. Every request checks each of its headers, so
-/// those of browsers are ruled out by their first bytes.
-#[inline]
-pub fn is_client_claim(name: &str) -> bool {
-    let may_match = matches!(
-        name.as_bytes(),
-        [b'x' | b'f' | b't', ..]
-            | [b'c', b'f' | b'l', ..]
-            | [b's', b's', ..]
-            | [b'r', b'e', b'm', ..]
-    );
-    may_match && has_claim_prefix(name)
-}
-
-#[inline]
-pub fn has_client_claim(headers: &HeaderMap) -> bool {
-    headers.keys().any(|name| is_client_claim(name.as_str()))
-}
-
-#[inline(never)]
-fn has_claim_prefix(name: &str) -> bool {
-    !is_forwarding_header(name) && CLAIM_PREFIXES.iter().any(|prefix| has_prefix(name, prefix))
-}
-
-/// Whether a header describes the client or its connection, in any spelling.
-pub fn is_forwarding_header(name: &str) -> bool {
-    let may_match = matches!(name.as_bytes().first(), Some(b'x' | b'c' | b'f' | b'p' | b't'));
-    may_match && contains_name(&FORWARDING_HEADERS, name)
-}
 
 /// Whether a header overrides a part of the cache key.
 #[inline]
@@ -244,32 +154,11 @@ mod tests {
 
     #[test]
     fn recognises_overriding_fields_in_every_spelling() {
-        for name in FORWARDING_HEADERS {
-            assert!(
-                is_forwarding_header(name) && is_forwarding_header(&name.replace('-', "_")),
-                "{name}"
-            );
-            assert!(!is_override(name), "{name}");
-        }
         for name in OVERRIDES {
             assert!(is_override(name) && is_override(&name.replace('-', "_")), "{name}");
-            assert!(!is_forwarding_header(name), "{name}");
         }
-        for name in ["x", "x-forwarded-fo", "x-forwarded-for2", "accept", "cookie", "xhost"] {
-            assert!(!is_forwarding_header(name) && !is_override(name), "{name}");
-        }
-    }
-
-    #[test]
-    fn recognises_claims_in_every_spelling() {
-        for prefix in CLAIM_PREFIXES {
-            for separator in ["-", "_", "."] {
-                assert!(is_client_claim(&format!("{prefix}a").replace('-', separator)), "{prefix}");
-            }
-        }
-        for name in ["x-forwarded-for", "referer", "remote", "cf-access-client-id", "x-auth-token"]
-        {
-            assert!(!is_client_claim(name), "{name}");
+        for name in ["x", "x-forwarded-host", "accept", "cookie", "xhost"] {
+            assert!(!is_override(name), "{name}");
         }
     }
 

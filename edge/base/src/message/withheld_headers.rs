@@ -7,8 +7,9 @@ use std::borrow::Cow;
 
 use http::Extensions;
 use http::header::{self, Entry, HeaderMap, HeaderName, HeaderValue};
+use meridian_edge_semantics::claims::is_forwarding_header;
 
-use crate::message::unkeyed_input::{is_forwarding_header, is_underscore_alias};
+use crate::message::unkeyed_input::is_underscore_alias;
 
 /// The client's values of headers that rules remove or replace. Rate limits are still keyed by
 /// them, and shields need them to match the same rules. An entry without a value marks a header

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
+use meridian_config::site_rule::is_covered_by_ttl;
 use meridian_edge_base::sys::memory_file::CHUNK_SIZE;
 use meridian_edge_disk::{FileRange, RecordBody};
 use meridian_edge_semantics::cache_meta::{Audience, Delay};
@@ -343,6 +344,19 @@ impl RecordDecoder<'_> {
         Some(Audience::for_anonymous(head, false))
     }
 
+    /// Whether a rule has given its TTL to a redirect that no rule names. Before 0.9.0, a guest's
+    /// redirect to the login got the TTL of the file.
+    fn is_unnamed_redirect(&self, head: &StoredHead<HeaderLines>) -> bool {
+        if head.lifetime_source != LifetimeSource::Rule
+            || !head.status.is_redirection()
+            || is_covered_by_ttl(head.status.as_u16())
+        {
+            return false;
+        }
+        let headers = unpack_head(head).original_headers();
+        self.site.apply_rules(self.key.as_str(), head.status, &headers).overrides.lifetime.is_none()
+    }
+
     /// Applies the current rules to a variant from before version 5. `None`: it must not be used.
     fn migrate(&self, head: &mut StoredHead<HeaderLines>) -> Option<()> {
         // A slice is reached only through the head of its file, and an error page is the edge's own.
@@ -369,6 +383,9 @@ impl RecordDecoder<'_> {
         let now = self.timestamp.now;
         let elapsed = self.timestamp.elapsed_since(record.arrived, boot);
         let mut head = self.decode_head(record, elapsed.unwrap_or_default(), usage.audience)?;
+        if self.is_unnamed_redirect(&head) {
+            return None;
+        }
         let tags = self.hash_tags(&head);
         head.last_resort = Duration::from_millis(usage.last_resort.limit_millis).into();
         head.fits_last_resort = usage.last_resort.is_public;

@@ -5,6 +5,7 @@
 //! leaves it open). [`normalize_tag`] decides which text is a valid tag.
 
 use std::borrow::Cow;
+use std::iter;
 use std::str::from_utf8;
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
@@ -113,9 +114,13 @@ fn split_line<'h>(
     line: &'h HeaderValue,
 ) -> impl Iterator<Item = Cow<'h, str>> + use<'h> {
     let separators = list_separators(name.as_str());
-    line.as_bytes()
-        .split(move |byte| separators.contains(&char::from(*byte)))
-        .map(|value| decode_text(value.trim_ascii()))
+    let words = line.as_bytes().split(move |byte| separators.contains(&char::from(*byte)));
+    // Fastly allows commas within a tag, and Souin separates tags with them.
+    let add_parts = |word: &'h [u8]| {
+        let parts = word.contains(&b',').then(|| word.split(|byte| *byte == b','));
+        iter::once(word).chain(parts.into_iter().flatten())
+    };
+    words.flat_map(add_parts).map(|value| decode_text(value.trim_ascii()))
 }
 
 pub fn decode_text(value: &[u8]) -> Cow<'_, str> {
@@ -163,7 +168,7 @@ mod tests {
             ("xkey", b"i j,k"),
             ("surrogate-control", b"max-age=60"),
         ]);
-        let want = ["a", "b", "c,d", "e", "f", "g h", "i", "j", "k"];
+        let want = ["a", "b", "c,d", "c", "d", "e", "f", "g h", "i", "j", "k"];
         assert_eq!(valid_tags(&fields).collect::<Vec<_>>(), want);
         assert_eq!(invalid_tags(&fields).count(), 0);
     }

@@ -34,6 +34,9 @@ pub const REPLACES_QUERY: char = '#';
 /// Precedes the part that a function adds to a key.
 const FUNCTION_LABEL: &str = ";function=";
 
+/// Precedes the `X-Forwarded-Host` of the fetch, if that is not the usual one.
+const HOST_LABEL: &str = ";host=";
+
 /// Starts that part for an entry of the Cache API.
 pub const CACHE_API_PREFIX: &str = "cache-";
 
@@ -218,6 +221,21 @@ pub fn widen_to_path(key: &str) -> String {
     let mut wide = format!("{site} {} ", split_at_space(rest).0);
     wide.extend(resource(key).split_targets().flat_map(|target| [" ", target.path(), "?#"]));
     wide
+}
+
+/// Adds a host to the part of the key that purges ignore. Call it before [`add_function_key`].
+pub fn add_forwarded_host(key: &mut String, host: &str) {
+    add_to_scheme(key, HOST_LABEL, host);
+}
+
+/// The host for which a response was fetched, if its key names one.
+pub fn find_host(key: &str) -> Option<&str> {
+    let host = resource(key).host;
+    if !host.is_empty() {
+        return Some(host);
+    }
+    let (labels, _) = split_at_space(split_at_space(key).1);
+    labels.split_once(HOST_LABEL)?.1.split(';').next()
 }
 
 /// Adds a trusted proxy's port and prefix to the part of the key that purges ignore. Call it before

@@ -3,7 +3,6 @@
 
 use http::header::HOST;
 use http::{HeaderMap, Request};
-use meridian_edge_access::networks::Networks;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_site::access_rules::AccessRules;
 use meridian_edge_site::plan::match_rules;
@@ -13,7 +12,7 @@ use crate::site::Site;
 
 /// `required`: the rules that this client has to pass.
 pub(super) fn is_restricted<B>(site: &Site, required: &AccessRules, request: &Request<B>) -> bool {
-    if admits_only_some(site, required) {
+    if admits_only_some(required) {
         return true;
     }
     if !site.rules.has_access_by_client() {
@@ -26,11 +25,9 @@ pub(super) fn is_restricted<B>(site: &Site, required: &AccessRules, request: &Re
         HeaderMap::from_iter(request.headers().get(HOST).map(|host| (HOST, host.clone())));
     let matched = match_rules(site, method, target, &headers, &Visitor::UNKNOWN);
     let stranger = AccessRules::select(site, matched, method, target, &headers, &Visitor::UNKNOWN);
-    admits_only_some(site, &stranger) || !stranger.blocks.without(required.blocks).is_empty()
+    admits_only_some(&stranger) || !stranger.blocks.without(required.blocks).is_empty()
 }
 
-fn admits_only_some(site: &Site, rules: &AccessRules) -> bool {
-    let find_networks = |index: usize| site.access_rules.get(index)?.networks.as_ref()?.as_ref();
-    !rules.basic_auth.union(rules.auth).union(rules.signed).is_empty()
-        || rules.networks.indices().filter_map(find_networks).any(Networks::has_allow_list)
+fn admits_only_some(rules: &AccessRules) -> bool {
+    !rules.basic_auth.union(rules.auth).union(rules.signed).union(rules.networks).is_empty()
 }

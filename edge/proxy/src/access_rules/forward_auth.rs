@@ -19,12 +19,11 @@ use meridian_config::site_rule::forward_auth::{OnAuthError, UrlHeader};
 use meridian_edge_access::target::{join_query, split_query};
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::header_edits::HeaderAction;
-use meridian_edge_base::message::unkeyed_input::{
-    is_forwarding_header, is_override, list_method_overrides,
-};
+use meridian_edge_base::message::unkeyed_input::{is_override, list_method_overrides};
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::overrides::has_prefix;
+use meridian_edge_semantics::claims::is_forwarding_header;
 use meridian_edge_semantics::dictionary::is_dictionary_header;
 use meridian_edge_semantics::hop_by_hop::is_hop_by_hop;
 use meridian_edge_site::access_rules::AuthAliases;

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use http::{Request, StatusCode};
-use meridian_edge_access::networks::{Denial, Networks};
+use meridian_edge_access::networks::{Denial, NetworkClient};
 use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_site::access_rules::AccessRules;
 
 use crate::access_rules::credentials::Credentials;
 use crate::access_rules::decision::{AccessDecision, client_address, is_behind_balancer};
@@ -17,15 +18,20 @@ use crate::traffic::outcome::Outcome;
 pub(super) fn check_network(
     core: &Arc<Core>,
     site: &Arc<Site>,
-    rule: &Networks,
+    required: &AccessRules,
     request: &mut Request<ClientBody>,
     state: &RequestState<'_>,
     credentials: &Credentials,
 ) -> Option<AccessDecision> {
     let headers = request.headers();
     let address = client_address(core, headers, state);
-    let country = || credentials.find_country(core, headers, state.peer.trusted, address);
-    let detail = match rule.find_denial(address, is_behind_balancer(headers, state), country)? {
+    let find_country = || credentials.find_country(core, headers, state.peer.trusted, address);
+    let client = NetworkClient {
+        address,
+        country: required.needs_country(site).then(find_country).flatten(),
+        is_behind_balancer: is_behind_balancer(headers, state),
+    };
+    let detail = match required.check_networks(site, &client).err()? {
         Denial::BehindBalancer => {
             "your address is unknown: the request comes through a proxy that is not in \
              accept.trusted_proxies, or in trusted_proxies of the front door"

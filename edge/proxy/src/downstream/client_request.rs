@@ -1,5 +1,6 @@
 //! A client's request, split into the parts that forwarding it upstream needs.
 
+use std::borrow::Cow;
 use std::mem;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::Deref;
@@ -22,10 +23,10 @@ use meridian_edge_http::forwarded::find_client_address;
 use meridian_edge_http::header_pool::recycle_map;
 use meridian_edge_http::interim::Interims;
 use meridian_edge_http::trailers::accepts_trailers;
-use meridian_edge_semantics::authority::is_authority;
 use meridian_edge_semantics::coding::has_only_known_codings;
 use meridian_edge_semantics::hop_by_hop::remove_hop_by_hop;
 use meridian_edge_semantics::identity::ClientIdentity;
+use meridian_edge_site::forwarded_host::ClientHosts;
 use meridian_edge_site::plan::{KeyInput, Plan};
 use meridian_edge_site::rules::VariableValues;
 use meridian_edge_site::visitor::Visitor;
@@ -37,8 +38,6 @@ use crate::site::Site;
 use crate::traffic::findings::MissDetail;
 use crate::traffic::outcome::Outcome;
 use crate::trials::shadow::Shadow;
-
-const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 
 /// The head of a request.
 #[derive(Debug)]
@@ -322,10 +321,21 @@ impl ClientRequest {
     /// The host that the client used: a trusted proxy's `X-Forwarded-Host`, or else the request's
     /// authority.
     pub(crate) fn effective_host(&self) -> Option<&str> {
-        let host = self.trusted.then(|| self.headers.get(X_FORWARDED_HOST)).flatten();
-        host.filter(|host| is_authority(host.as_bytes()))
-            .and_then(|host| host.to_str().ok())
-            .or(self.authority.as_deref())
+        self.public_url.host().or(self.authority.as_deref())
+    }
+
+    /// The host that the origin learns if the response may be shared. The cache key determines it.
+    pub(crate) fn find_shared_host<'a>(
+        &'a self,
+        site: &'a Site,
+        site_host: Option<&'a str>,
+    ) -> Option<Cow<'a, str>> {
+        let hosts = ClientHosts {
+            scheme: self.scheme,
+            authority: self.authority.as_deref(),
+            public_url: Some(&self.public_url),
+        };
+        hosts.select(site, site_host)
     }
 }
 

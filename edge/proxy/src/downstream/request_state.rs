@@ -250,7 +250,7 @@ impl<'c> RequestState<'c> {
         }
     }
 
-    /// The port and path prefix that a trusted proxy reports. They are part of the cache key, too.
+    /// The host, port and path prefix that a trusted proxy reports. They are part of the cache key, too.
     pub(crate) fn read_public_url(&self, headers: &HeaderMap) -> PublicUrl {
         if self.peer.trusted {
             PublicUrl::from_headers(headers, self.scheme(headers))

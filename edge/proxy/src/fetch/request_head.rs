@@ -15,11 +15,12 @@ use meridian_edge_base::message::host::{normalize_authority, without_port};
 use meridian_edge_base::message::proxy_headers::X_REAL_IP;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_base::message::signed::must_keep_accept_encoding;
-use meridian_edge_base::message::unkeyed_input::{SENSITIVE, is_forwarding_header, is_override};
+use meridian_edge_base::message::unkeyed_input::{SENSITIVE, is_override};
 use meridian_edge_base::message::via::{CdnLoop, Via};
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_http::trailers::TE_PACKED;
+use meridian_edge_semantics::claims::is_forwarding_header;
 use meridian_edge_semantics::derived::{has_derived_tag, restore_origin_tags};
 use meridian_edge_semantics::dictionary::is_dictionary_header;
 use meridian_edge_semantics::forwarded::{write_address, write_list};
@@ -49,8 +50,7 @@ pub(crate) struct ProxyIdentity<'a> {
     pub(crate) preserve_host: bool,
     /// The `Host` of shared requests. If it is set, unshared requests use the client's host.
     pub(crate) default_host: Option<&'a str>,
-    /// The client's host, as far as the origin may see it. If the response is shared and the key does
-    /// not contain the host, only configured hosts and ports are allowed.
+    /// The client's host or, if the response is shared, the one that its cache key stands for.
     pub(crate) forwarded_host: Option<&'a str>,
 }
 

@@ -14,11 +14,10 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Version};
 use meridian_config::hex;
 use meridian_control_node::trace_context::{TRACEPARENT, TRACESTATE};
-use meridian_edge_base::message::unkeyed_input::{
-    is_forwarding_header, is_underscore_alias, overrides_url,
-};
+use meridian_edge_base::message::unkeyed_input::{is_underscore_alias, overrides_url};
 use meridian_edge_function::call::FunctionRequest;
 use meridian_edge_semantics::cdn_loop::CDN_LOOP;
+use meridian_edge_semantics::claims::is_forwarding_header;
 use meridian_edge_upstream::shield_protocol::is_internal;
 use sha2::{Digest, Sha256};
 

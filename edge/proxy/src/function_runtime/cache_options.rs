@@ -7,6 +7,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use http::{HeaderValue, Method, StatusCode};
+use meridian_config::site_rule::is_covered_by_ttl;
 use meridian_control_wire::tag::normalize_tag;
 use meridian_edge_function::call::FunctionRequest;
 use meridian_edge_semantics::policy::RuleOverrides;
@@ -28,6 +29,8 @@ pub(crate) struct CacheOptions {
     pub(crate) key: Option<String>,
     /// TTLs by status range. The first match applies.
     ttls: Vec<(RangeInclusive<u16>, Ttl)>,
+    /// The last of `ttls` is `cf.cacheTtl`, which names no status.
+    has_general_ttl: bool,
     /// `cf.cacheTags`, as the value of a `Cache-Tag` header.
     pub(crate) tags: Option<HeaderValue>,
     pub(crate) bypasses: bool,
@@ -104,7 +107,8 @@ impl CacheOptions {
                 name => warn(&format!("fetch(): cf.{name} is not supported, and is ignored")),
             }
         }
-        // Like the `ttl` of a rule, `cacheTtl` does not cache errors.
+        // Like the `ttl` of a rule, `cacheTtl` caches neither errors nor temporary redirects.
+        self.has_general_ttl = default_ttl.is_some();
         self.ttls
             .extend(default_ttl.map(convert_ttl).map(|ttl| (200..=ttl.map_or(599, |_| 399), ttl)));
         Ok(())
@@ -118,7 +122,15 @@ impl CacheOptions {
     /// Overrides the rules' settings for a response with this status.
     pub(crate) fn apply(&self, status: StatusCode, overrides: &mut RuleOverrides) {
         overrides.memory_only |= self.has_own_credentials;
-        match self.ttls.iter().find(|(range, _)| range.contains(&status.as_u16())) {
+        let mut ttls = self.ttls.as_slice();
+        if let [named @ .., (_, Some(general))] = ttls
+            && self.has_general_ttl
+            && !general.is_zero()
+            && !is_covered_by_ttl(status.as_u16())
+        {
+            ttls = named;
+        }
+        match ttls.iter().find(|(range, _)| range.contains(&status.as_u16())) {
             // A rule's TTL of zero may be all that protects a personal page.
             Some((_, Some(ttl))) if overrides.lifetime != Some(Duration::ZERO) => {
                 overrides.lifetime = Some(*ttl)

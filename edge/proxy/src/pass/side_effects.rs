@@ -152,13 +152,21 @@ async fn invalidate(
 }
 
 /// Whether the response to this unchanged request may be shared: the request contains nothing
-/// outside the cache key, and no host that the configuration does not name.
+/// outside the cache key.
 fn has_only_keyed_input(core: &Core, site: &Site, client: &ClientRequest) -> bool {
     let host = client.effective_host();
-    let is_known = host.is_none_or(|host| {
-        core.edge.is_configured_host(site, host) && core.edge.strip_unknown_port(host) == host
-    }) || (site.preserve_host && host == client.authority.as_deref());
-    is_known
+    let is_keyed =
+        host == client.find_shared_host(site, core.edge.usual_host.as_deref()).as_deref();
+    let is_allowed = if client.method == Method::HEAD {
+        // It has the `X-Forwarded-Host` of a GET, but with `default_host` another `Host`.
+        site.default_host.is_none()
+    } else {
+        // Only with `store_post`: a site without a name is visited at the edge's own address.
+        site.config.hosts.is_empty()
+            && !site.preserve_host
+            && host.is_some_and(|host| core.edge.is_configured_host(site, host))
+    };
+    (is_keyed || is_allowed)
         && client.login.is_none()
         && !client.public_url.has_default_port
         && !client.has_unkeyed_input(site)

@@ -3,8 +3,8 @@
 use http::{HeaderName, Response};
 use meridian_control_wire::outage::REHEARSAL_PATH;
 use meridian_edge_base::message::destination::Destination;
-use meridian_edge_base::message::unkeyed_input::has_client_claim;
 use meridian_edge_base::message::withheld_headers::remove_connection_options;
+use meridian_edge_semantics::claims::has_client_claim;
 use meridian_edge_site::plan::PlanInput;
 
 use crate::access_rules;

@@ -507,9 +507,12 @@ fn translate_with<'s>(
             let uri = parse_url(url)?;
             let authority = uri.authority().map(http::uri::Authority::as_str);
             find_site(authority).map(|site| {
-                // An IP address is only one of several that reach a site, so the purge covers the
-                // URL at all of them.
-                let authority = authority.filter(|host| !is_address(host));
+                // An IP address, or a name that the default site does not list, is only one of
+                // several that reach the site. So the purge covers the URL at all of them.
+                let is_listed =
+                    uri.host().is_some_and(|it| site.has_host(it.trim_end_matches('.')));
+                let authority = authority
+                    .filter(|host| !is_address(host) && (is_listed || !site.config.default));
                 // Clients omit the default port of HTTPS. A URL without a port covers all ports.
                 let authority = authority.map(|host| host.strip_suffix(":443").unwrap_or(host));
                 translate_url(site, authority, &uri)

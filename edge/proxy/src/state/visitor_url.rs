@@ -99,7 +99,10 @@ impl Edge {
 
     /// The host that most visitors use, if the site or its responses depend on it.
     fn find_usual_host<'a>(&'a self, site: &'a Site) -> Option<&'a str> {
-        let own = self.site_host.as_deref().filter(|_| site.config.default);
+        let is_of_site = |own: &&str| {
+            site.config.default || without_port(own).is_some_and(|name| site.has_host(name))
+        };
+        let own = self.site_host.as_deref().filter(is_of_site);
         let usual = site.default_host.as_deref().or(own).or_else(|| site.first_host());
         usual.filter(|_| site.preserve_host || !site.config.default)
     }

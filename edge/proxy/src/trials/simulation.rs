@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use http::{HeaderMap, HeaderName, Method, Uri, header};
 use meridian_edge_access::layers::Layers;
+use meridian_edge_access::networks::NetworkClient;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::digest::Digest;
 use meridian_edge_base::message::host;
@@ -25,11 +26,13 @@ use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::validate::Validators;
 use meridian_edge_semantics::verdict::Source;
+use meridian_edge_site::access_rules::AccessRules;
 use meridian_edge_site::evaluate;
 use meridian_edge_site::identity::Requester;
 use meridian_edge_site::plan::{EffectiveRequest, Plan, PlanInput};
 use meridian_edge_site::rules::RuleSet;
 use meridian_edge_site::signatures::without_signature;
+use meridian_edge_site::visitor::Visitor;
 
 use crate::site::Site;
 use crate::site::fallback_check::remove_cookies;
@@ -90,6 +93,8 @@ pub(super) struct CacheResult {
     pub(super) hit: Option<Arc<SimulatedEntry>>,
     /// Some of the requested bytes would have to be fetched.
     pub(super) lacks_bytes: bool,
+    /// Including a refresh in the background, and a guest check.
+    pub(super) origin_requests: u8,
     /// Equal for requests that share a response; `None`: its response is not stored.
     pub(super) id: Option<u64>,
     /// Rules remove all cookies of the request.
@@ -247,7 +252,12 @@ impl Simulation {
             Decision::Forward(forward) => (None, forward.store),
             Decision::Unsatisfiable => (None, false),
         };
-        let head = build_head(&self.site, effective, response, request.at);
+        let built = build_head(&self.site, effective, response, request.at);
+        // An expired copy is renewed by the guest's request alone.
+        let needs_check = built.as_ref().is_some_and(|(head, is_for_guest)| {
+            *is_for_guest && found.is_none() && (head.has_ttl() || head.kind.is_site_code())
+        });
+        let head = built.map(|(head, _)| head);
         // A complete response replaces the guess, so that later ones can be compared with it.
         if hit.as_ref().is_some_and(|entry| entry.is_inferred) && !response.is_inferred {
             fetches = true;
@@ -265,6 +275,8 @@ impl Simulation {
         let fetched = cached.fetch_missing(&self.site.ranges, headers, response.read_length());
         let lacks_bytes = fetched.is_some() && request.method == Method::GET;
         let bytes = fetched.unwrap_or(cached);
+        let origin_requests =
+            u8::from(hit.is_none() || fetches || lacks_bytes) + u8::from(needs_check);
         if let Some(head) = head.filter(|_| stores) {
             let digest = response.digest;
             let is_private = response.is_private();
@@ -284,7 +296,7 @@ impl Simulation {
             entry.head.arrived = request.at.mono;
             self.insert(hash, entry, headers);
         }
-        CacheResult { hit, lacks_bytes, id, loses_cookies }
+        CacheResult { hit, lacks_bytes, origin_requests, id, loses_cookies }
     }
 
     fn insert(&mut self, hash: u64, entry: SimulatedEntry, headers: &HeaderMap) {
@@ -353,10 +365,14 @@ fn apply_access_rules(
     request: &ShadowRequest,
     current: Option<&Site>,
 ) -> Option<SimulatedOutcome> {
-    let ShadowRequest { target, headers, scheme, visitor, .. } = request;
-    let networks = find_layer(site, matched, |layers| &layers.networks).zip(visitor.address);
-    let is_denied = networks.is_some_and(|(rule, address)| {
-        rule.find_denial(address, visitor.is_behind_balancer, || visitor.country).is_some()
+    let ShadowRequest { method, target, headers, scheme, visitor, .. } = request;
+    let is_denied = visitor.address.is_some_and(|address| {
+        let Visitor { country, is_behind_balancer, .. } = *visitor;
+        let url = &Destination::resolve(target);
+        let required = AccessRules::select(site, matched, method, url, headers, visitor);
+        required
+            .check_networks(site, &NetworkClient { address, country, is_behind_balancer })
+            .is_err()
     });
     let needs_more = current.is_some_and(|current| {
         let before = list_required_credentials(
@@ -378,13 +394,14 @@ fn apply_access_rules(
     find_layer(site, matched, |layers| &layers.respond).map(|_| SimulatedOutcome::Uncached)
 }
 
-/// The head that the site would store if it fetched `response` at this time.
+/// The head that the site would store if it fetched `response` at this time, and whether it needs a
+/// guest check for that.
 fn build_head(
     site: &Site,
     request: &EffectiveRequest,
     response: &ShadowResponse,
     at: Now,
-) -> Option<StoredHead<()>> {
+) -> Option<(StoredHead<()>, bool)> {
     // A copy from the real cache has an old `Date`, which a new fetch would not have.
     let date = Validators::from_headers(&response.headers).date;
     let now = Now { wall: date.map_or(at.wall, |date| date.get()), mono: at.mono };
@@ -398,7 +415,9 @@ fn build_head(
         head.kind.is_static_asset()
             || has_public_ttl(head, &CacheControl::from_headers(view.headers))
     };
-    let head = match predict(&request.headers) {
+    let own = predict(&request.headers);
+    let is_for_guest = own.is_err();
+    let head = match own {
         // The edge would fetch it again as a guest, who most likely gets the same.
         Err(NotStorable::Cookie) => {
             let identity = &ClientIdentity::default();
@@ -415,7 +434,7 @@ fn build_head(
         }
         head => head.ok()?,
     };
-    Some(head.clone_with_headers(|_| ()))
+    Some((head.clone_with_headers(|_| ()), is_for_guest))
 }
 
 fn list_varied(response: &ShadowResponse) -> impl Iterator<Item = HeaderName> {

@@ -5,7 +5,7 @@
 //! | --- | --- | --- |
 //! | content | the cache key, the request to the origin, or the tags | purges |
 //! | audience | which clients may share a response | purges |
-//! | members | hosts and origins | purges if a host leaves, or no origin stays |
+//! | members | hosts and origins | purges if a host leaves or is no longer the first, or no origin stays |
 //! | rule TTL | where a response to credentials is shared | purges if a rule stops giving its TTL anywhere |
 //! | retained | TTLs, headers for clients, how a body is stored | applies from the next fetch |
 //! | none | nothing that is cached | applies from the next request |
@@ -196,6 +196,7 @@ impl Classifier<'_> {
         let hosts = site.hosts.iter().map(|host| (hash_text("host", host.as_str()), "hosts"));
         let mut members: BTreeMap<_, _> = hosts.collect();
         members.extend(site.default.then(|| (hash_text("host", "*"), "default")));
+        members.extend(hash_usual_host(site).map(|member| (member, "hosts")));
         // The cookie is harmless only while it is the edge's.
         let key = "affinity_cookie";
         members.extend(site.affinity_cookie.iter().map(|name| (hash_text(key, name), key)));
@@ -436,6 +437,12 @@ impl Classifier<'_> {
             is_bucket: upstream.is_some_and(|upstream| upstream.s3.is_some()),
         }
     }
+}
+
+/// The host that cache keys stand for unless they name another: see [`crate::forwarded_host`].
+pub(super) fn hash_usual_host(site: &Site) -> Option<u64> {
+    let first = site.hosts.first().filter(|_| !site.preserves_host())?;
+    Some(hash_text("usual_host", first.as_str()))
 }
 
 /// Where rules state a TTL, with the name of each rule.

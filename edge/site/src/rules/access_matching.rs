@@ -101,12 +101,11 @@ impl SiteRules {
                 .filter(|set| *set != first);
             result.others.extend(without.collect::<Vec<_>>());
         }
-        // A regular expression may match an escape that no interpretation has.
-        if self
-            .enumerate(matched)
-            .any(|(index, rule)| rule.is_access_rule && !first.contains(index))
-        {
-            result.others.push(matched);
+        // A regular expression may match an escape that no interpretation has. And an origin may
+        // ignore an override header, so a rule that only the header selects replaces no other.
+        let literal = matched.without(matched.without(self.access_rules));
+        if !literal.without(first).is_empty() || overridden != OverriddenParts::default() {
+            result.others.push(literal);
         }
         for (index, rule) in all {
             if cancelling.contains(index) && rule.when.is_exact_for(input.path) {

@@ -13,7 +13,7 @@ use meridian_config::site_rule::condition::Condition;
 use meridian_config::site_rule::cookies::Cookies;
 use meridian_config::site_rule::header_template::Variable;
 use meridian_config::site_rule::image_types::MAX_IMAGE_TYPES;
-use meridian_config::site_rule::{SetCookie, SiteRule, split_header};
+use meridian_config::site_rule::{SetCookie, SiteRule, is_covered_by_ttl, split_header};
 use meridian_edge_access::target::Template as PathTemplate;
 use meridian_edge_cache::purge::control_lag::LagLimit;
 use meridian_edge_semantics::accept::ImageTypes;
@@ -353,9 +353,13 @@ impl CompiledRule {
     ) {
         let overrides = &mut effects.policy.overrides;
         effects.edits.rules.push(Arc::clone(&self.name));
-        // A lifetime does not apply to errors, unless the rule names their status.
-        let covers_status = self.when.names_status() || status.as_u16() < 400;
-        if covers_status && self.overrides.lifetime.is_some() {
+        // A TTL of zero may be all that keeps a personal redirect out of the cache.
+        let applies = |ttl: Duration| {
+            self.when.names_status()
+                || is_covered_by_ttl(status.as_u16())
+                || ttl.is_zero() && status.is_redirection()
+        };
+        if self.overrides.lifetime.is_some_and(applies) {
             overrides.lifetime = self.overrides.lifetime;
             overrides.lift_restrictions = self.overrides.lift_restrictions;
             effects.edits.lift_restrictions = self.overrides.lift_restrictions;
@@ -370,7 +374,7 @@ impl CompiledRule {
             self.overrides.stale_while_revalidate.or(overrides.stale_while_revalidate);
         overrides.stale_if_error = self.overrides.stale_if_error.or(overrides.stale_if_error);
         overrides.last_resort = self.overrides.last_resort.or(overrides.last_resort);
-        if covers_status && self.browser_lifetime.is_some() {
+        if self.browser_lifetime.is_some_and(applies) {
             effects.edits.browser_lifetime = self.browser_lifetime;
         }
         effects.policy.default_lifetime = self.default_lifetime.or(effects.policy.default_lifetime);

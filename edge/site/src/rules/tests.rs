@@ -76,15 +76,17 @@ fn applies_all_matching_rules_and_the_last_wins() {
 }
 
 #[test]
-fn lifetimes_apply_to_errors_only_if_named() {
+fn lifetimes_apply_to_errors_and_temporary_redirects_only_if_named() {
     let rules = rules(
         "[[rule]]\nname = 'all'\nttl = '1h'\nbrowser_ttl = '1m'\n\
          [[rule]]\nname = 'missing'\nwhen = { status = ['404'] }\nttl = '5s'",
     );
     let none = HeaderMap::new();
     let matched = matched(&rules, "/", &none);
-    let rows = [(200, Some(3_600), true), (302, Some(3_600), true), (404, Some(5), false)];
-    for (status, lifetime, browser) in rows.into_iter().chain([(500, None, false)]) {
+    let rows = [(200, Some(3_600), true), (301, Some(3_600), true), (404, Some(5), false)];
+    for (status, lifetime, browser) in
+        rows.into_iter().chain([302, 303, 307, 500].map(|code| (code, None, false)))
+    {
         let status = StatusCode::from_u16(status).unwrap();
         let said = rules.response_effects(matched, &Policy::cdn(), status, &none);
         assert_eq!(said.policy.overrides.lifetime, lifetime.map(Duration::from_secs), "{status}");
@@ -221,8 +223,8 @@ fn what_protects_holds_for_all_that_an_origin_may_read() {
     assert_eq!(guards(get, "//staff/a", &none), (vec![vec![0], vec![0, 1, 3]], vec![0]));
     assert_eq!(guards(&Method::HEAD, "/staff/a", &none), (vec![vec![0, 1, 3]], vec![0, 1]));
     let by = |name| guards(get, "/open", &fields(&[(name, "x")]));
-    assert_eq!(by("x-http-method-override"), (vec![vec![0, 2]], vec![]));
-    assert_eq!(by("x_host"), (vec![vec![0, 4]], vec![]));
+    assert_eq!(by("x-http-method-override"), (vec![vec![0, 2], vec![0]], vec![]));
+    assert_eq!(by("x_host"), (vec![vec![0, 4], vec![0]], vec![]));
     assert_eq!(by("x-original-url"), (vec![vec![], vec![0], vec![1], vec![3]], vec![]));
 }
 

@@ -6,7 +6,7 @@ use html5gum::{DefaultEmitter, Token, Tokenizer};
 use http::Uri;
 use meridian_control_node::sys;
 use meridian_edge_cache::store::header_lines::HeaderFormat as _;
-use meridian_edge_cache::store::key::resource;
+use meridian_edge_cache::store::key::find_host;
 use meridian_edge_cache::store::{CacheObject, MAX_LAST_RESORT_SIZE};
 use meridian_edge_proxy::function_call::decode::decode_bytes;
 use meridian_edge_proxy::site::Site;
@@ -60,8 +60,7 @@ pub(super) fn resolve_location(
 
 fn find_page_url(target: &Uri, key: &str) -> Option<Url> {
     // The host in the cache key includes the port, which `target` may lack.
-    let cached_for = Some(resource(key).host).filter(|host| !host.is_empty());
-    let authority = cached_for.or(target.authority().map(|authority| authority.as_str()));
+    let authority = find_host(key).or(target.authority().map(|authority| authority.as_str()));
     let scheme = target.scheme_str().unwrap_or("http");
     Url::parse(&format!("{scheme}://{}{}", authority.unwrap_or("localhost"), target.path())).ok()
 }

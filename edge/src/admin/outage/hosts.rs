@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_control_wire::outage::HostVisits;
 use meridian_edge_base::message::host::without_port;
-use meridian_edge_cache::store::key::{resource, scheme};
+use meridian_edge_cache::store::key::{find_host, scheme};
 use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::traffic::visited_hosts::HostRequests;
@@ -14,13 +14,14 @@ use meridian_edge_proxy::traffic::visited_hosts::HostRequests;
 pub(super) struct KeyAddress {
     site: String,
     scheme: &'static str,
-    /// Empty without `preserve_host`.
+    /// Empty if the key names none.
     host: String,
 }
 
 impl KeyAddress {
     pub(super) fn new(site: &Site, key: &str) -> Self {
-        Self { site: site.name.clone(), scheme: scheme(key), host: resource(key).host.to_owned() }
+        let host = find_host(key).unwrap_or_default().to_owned();
+        Self { site: site.name.clone(), scheme: scheme(key), host }
     }
 }
 

@@ -12,9 +12,9 @@ use meridian_edge_base::error::RunError;
 use meridian_edge_proxy::site::Sites;
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_upstream::server::Upstream;
-use tracing::info;
 
 use crate::control_plane::site_updates::homes::find_ignored_change;
+use crate::control_plane::site_updates::journal::expire_moved_site;
 use crate::control_plane::site_updates::outages::{describe_loss, find_reload_loss};
 use crate::control_plane::site_updates::{
     SiteRegistry, SiteUpdateError, function_files, strip_sites,
@@ -111,7 +111,7 @@ impl SiteRegistry {
 }
 
 /// Softly purges the `replaced` sites that have used an `[[origin]]` whose address has changed.
-/// Fingerprints omit that address, and the old server's pages are still of use in an outage.
+/// Fingerprints omit that address.
 fn expire_moved_origins(
     edge: &Edge,
     replaced: &Sites,
@@ -124,7 +124,6 @@ fn expire_moved_origins(
     };
     for site in replaced.all().iter().filter(|site| site.origins.iter().any(has_moved)) {
         edge.retire_site(site);
-        edge.purger.expire_site(&site.name);
-        info!(site = site.name, "purged a site softly, because its origin has a new address");
+        expire_moved_site(edge, site);
     }
 }

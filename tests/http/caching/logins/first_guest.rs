@@ -83,7 +83,7 @@ async fn the_guests_request_has_only_listed_headers_and_the_clients_address() {
     ];
     let own = [
         ("cookie", "session=anna; lang=de"),
-        ("x-amzn-oidc-data", "anna"),
+        ("x-member", "anna"),
         ("referer", "http://shop.example/reset?token=1"),
         ("x-forwarded-for", "192.0.2.7"),
     ];

@@ -2,6 +2,7 @@
 //!
 //! # Invariants
 //! - Meridian's signatures are masked under any parameter name, since rules may have changed.
+//! - So is any text that looks like a token, since no list of names is complete.
 
 use std::borrow::Cow;
 
@@ -17,6 +18,13 @@ const MASK: &[u8] = b"REDACTED";
 /// Precedes the last part of a Meridian signature ([`meridian_edge_access::signature`]).
 const MAC_MARKER: &[u8] = b"~mac=";
 
+/// No word or number is this long.
+const MIN_TOKEN_RUN: usize = 16;
+
+/// Random text changes between small letters, capitals and digits more often than names do.
+const MIN_TOKEN_CHANGES: usize = 3;
+const MIN_TOKEN_LENGTH: usize = 8;
+
 /// Writes a query with its secrets masked. `signature_names`: the signature parameters of all
 /// sites, sorted.
 pub(super) fn write_masked_query(out: &mut Vec<u8>, query: &[u8], signature_names: &[String]) {
@@ -26,10 +34,15 @@ pub(super) fn write_masked_query(out: &mut Vec<u8>, query: &[u8], signature_name
         }
         let equals = pair.iter().position(|byte| *byte == b'=');
         let (name, value) = pair.split_at(equals.unwrap_or(pair.len()));
+        // A name without a value may be a token itself.
+        if looks_like_token(name) && value.len() <= 2 && value.iter().all(|byte| *byte == b'=') {
+            out.extend_from_slice(MASK);
+            continue;
+        }
         escape::write_url(out, name);
         let Some(value) = value.strip_prefix(b"=") else { continue };
         out.push(b'=');
-        if is_secret(name, signature_names) || is_signature(value) {
+        if is_secret(name, signature_names) || is_signature(value) || looks_like_token(value) {
             out.extend_from_slice(MASK);
         } else {
             escape::write_url(out, value);
@@ -68,6 +81,20 @@ fn is_secret(name: &[u8], signature_names: &[String]) -> bool {
         || is_secret_parameter(name)
 }
 
+/// `text` is percent-encoded.
+fn looks_like_token(text: &[u8]) -> bool {
+    let text: Cow<'_, [u8]> = percent_decode(text).into();
+    let is_change = |[last, next]: &&[u8; 2]| {
+        last.is_ascii_lowercase() && next.is_ascii_uppercase()
+            || last.is_ascii_alphabetic() && next.is_ascii_digit()
+            || last.is_ascii_digit() && next.is_ascii_alphabetic()
+    };
+    let mut runs = text.split(|byte| !byte.is_ascii_alphanumeric());
+    runs.any(|run| run.len() >= MIN_TOKEN_RUN)
+        || text.len() >= MIN_TOKEN_LENGTH
+            && text.array_windows().filter(is_change).count() >= MIN_TOKEN_CHANGES
+}
+
 fn is_signature(value: &[u8]) -> bool {
     let value: Cow<'_, [u8]> = percent_decode(value).into();
     value.windows(MAC_MARKER.len()).any(|part| part == MAC_MARKER)
@@ -98,6 +125,15 @@ mod tests {
             ),
             ("access_key=a&subscription-key=b", "access_key=REDACTED&subscription-key=REDACTED"),
             ("monkey=1&design=2&keyword=3", "monkey=1&design=2&keyword=3"),
+            (
+                "hdnts=a&md5=b&sign=c&passkey=d",
+                "hdnts=REDACTED&md5=REDACTED&sign=REDACTED&passkey=REDACTED",
+            ),
+            ("t=9f86d081884c7d65&s=k7Hq2xLp&k7Hq2xLp", "t=REDACTED&s=REDACTED&REDACTED"),
+            (
+                "q=running+shoes&day=2024-01-31&size=1024x768",
+                "q=running+shoes&day=2024-01-31&size=1024x768",
+            ),
             ("a=\"\n", "a=%22%0A"),
         ];
         for (text, want) in rows {

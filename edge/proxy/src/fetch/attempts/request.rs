@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use http::{HeaderValue, header};
+use http::{HeaderValue, Method, header};
 use meridian_config::edge::Profile;
 use meridian_control_wire::cursor::Cursor;
 use meridian_edge_access::target::{join_query, split_query};
@@ -32,12 +32,13 @@ impl<'a> Attempts<'a> {
         let client = self.client;
         // nginx does not compress for a request with `Via`, so origins get it only where RFC 9110 rules.
         let sends_via = upstream.is_shield || site.config.profile == Profile::Rfc;
+        let forwarded_host = self.find_forwarded_host();
         let sender = ProxyIdentity {
             via: sends_via.then_some(&edge.via),
             cdn_loop: &edge.cdn_loop,
             preserve_host: site.preserve_host,
             default_host: site.default_host.as_deref(),
-            forwarded_host: self.find_forwarded_host(),
+            forwarded_host: forwarded_host.as_deref(),
         };
         let mut target = self.find_target(upstream);
         if let Some(path) = OriginPath::for_origin(site, client, upstream) {
@@ -88,20 +89,17 @@ impl<'a> Attempts<'a> {
     }
 
     /// See [`ProxyIdentity::forwarded_host`].
-    fn find_forwarded_host(&self) -> Option<&'a str> {
+    fn find_forwarded_host(&self) -> Option<Cow<'a, str>> {
         let Self { core, site, client, purpose, .. } = *self;
-        if client.is_from_edge() && !client.headers.contains_key("x-forwarded-host") {
-            return None; // the child has decided against it
+        // The response to a HEAD may update the cached one.
+        let may_update = client.method == Method::HEAD && !site.rules.bypasses(client.plan.rules());
+        if purpose.is_shared() || may_update {
+            return client.find_shared_host(site, core.edge.usual_host.as_deref());
         }
-        let host = client.effective_host()?;
-        if !purpose.is_shared() || site.preserve_host && Some(host) == client.authority.as_deref() {
-            return Some(host);
-        }
-        if !core.edge.is_configured_host(site, host) {
-            return None;
-        }
-        // Only the child knows its ports.
-        Some(if client.is_from_edge() { host } else { core.edge.strip_unknown_port(host) })
+        // The `Host` of a child that names no host is only this edge's address.
+        let host =
+            if client.is_from_edge() { client.public_url.host() } else { client.effective_host() };
+        host.map(Cow::Borrowed)
     }
 
     /// The client's target, without unkeyed query parameters if the response is shared: it must not

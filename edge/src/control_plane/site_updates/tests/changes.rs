@@ -132,7 +132,7 @@ fn other_changes_keep_the_cache() {
             "rule = [{ respond = {} }, { when.cookie = ['a'], origin = 'o' }]",
         ),
         ("rule = [{ origin = 'o' }]", "rule = [{ respond = {} }, { origin = 'o', ttl = '1m' }]"),
-        ("hosts = ['h', 'i']", "hosts = ['i', 'h', 'j']\ndefault = true"),
+        ("hosts = ['h', 'i']", "hosts = ['h', 'j', 'i']\ndefault = true"),
         ("hosts = ['*.a']", "hosts = ['*.a']\npreserve_host = true"),
         ("origins = ['o', 'p']", "origins = ['p', 'http://q/v2']"),
         ("origins = ['o', 'p']", "origins = ['q']\nbackup_origins = ['o']"),
@@ -151,6 +151,7 @@ fn other_changes_keep_the_cache() {
 fn what_may_differ_between_edges_only_purges() {
     let rows: [(&str, &str); _] = [
         ("hosts = ['h', 'i']", "hosts = ['h']"),
+        ("hosts = ['h', 'i']", "hosts = ['i', 'h']"),
         ("default = true", ""),
         ("function.file = 'a.js'", ""),
         ("function.fetch_origins = ['http://a']", "function = {}"),
@@ -223,6 +224,7 @@ fn hashes_stay_the_same_across_releases() {
     assert_eq!(fingerprint.to_wire(KEY), "2:a3d89dfd9f68db5c p.db75ca9b1a7c0be0.38c1788d225988c0");
     let journal = [
         ("a", 0xf98b_9324_7f72_8fd6),
+        ("a member 30ca5881c4a2ca55", 0), // its first host, since 0.9.0
         ("a member a3e60205b8dfe414", 0),
         ("a path /a/", 0x7705_df5f_986b_c03d),
         ("a primary 951445c569ea6709", 0x223c_4f64_1e75_5fa0),
