@@ -1,9 +1,14 @@
 //! Built-in presets for applications: site files and their site tests.
 
+use std::collections::BTreeMap;
 use std::str::FromStr;
+use std::sync::LazyLock;
 
+use regex::bytes::Regex;
 use serde::de::value::{Error, StrDeserializer};
 use serde::{Deserialize, Serialize};
+
+use crate::site_rule::SiteRule;
 
 /// A site file for an application.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
@@ -23,6 +28,21 @@ pub enum Preset {
 
 /// The settings that all presets share.
 pub(crate) const COMMON: &str = include_str!("../presets/common.toml");
+
+/// The rule that keeps health checks out of the cache, in every preset and every file of `tune`.
+pub const HEALTH_CHECKS: &str = include_str!("../presets/health-checks.toml");
+
+static HEALTH_CHECK_PATHS: LazyLock<Vec<Regex>> = LazyLock::new(|| {
+    let file: BTreeMap<String, Vec<SiteRule>> =
+        toml::from_str(HEALTH_CHECKS).expect("a test reads every preset");
+    let patterns = file.values().flatten().flat_map(|rule| &rule.when.path_regex);
+    patterns.map(|pattern| pattern.compile(true)).collect()
+});
+
+/// Whether [`HEALTH_CHECKS`] lists `path`.
+pub fn is_health_check(path: &str) -> bool {
+    HEALTH_CHECK_PATHS.iter().any(|regex| regex.is_match(path.as_bytes()))
+}
 
 macro_rules! files {
     ($name:literal) => {

@@ -1,8 +1,10 @@
-//! `meridian tune`: [`command`] its input and its errors · [`rules`] what it writes · [`generated`]
+//! `meridian tune`: [`command`] its input and its errors · [`rules`] what it writes, and [`pages`] for pages ·
+//! [`generated`]
 //! that no file of it leaks
 
 mod command;
 mod generated;
+mod pages;
 mod rules;
 
 use std::fs;
@@ -11,7 +13,7 @@ use std::path::{Path, PathBuf};
 use meridian_config::load::parse_site_with_warnings;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Script, ScriptedOrigin, ok};
+use meridian_tests::origin::{ReceivedRequest, Script, ScriptedOrigin, ok};
 use meridian_tests::process::{Process, ProcessOutput};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tempfile::TempDir;
@@ -32,10 +34,14 @@ struct Tuned {
 
 impl Tuning {
     async fn start(origin: &str) -> Self {
+        Self::start_with(origin, &[]).await
+    }
+
+    async fn start_with(origin: &str, options: &[&str]) -> Self {
         let home = tempfile::tempdir().unwrap();
-        let out = home.path().join("site.toml");
+        let out = home.path().join("my site.toml");
         let words = ["tune", origin, "--listen", "127.0.0.1:0", "--out", out.to_str().unwrap()];
-        let mut process = Process::start(home.path(), &words);
+        let mut process = Process::start(home.path(), &[&words, options].concat());
         let url = eventually("tune is recording", WAIT_TIMEOUT, async || {
             assert!(process.is_running(), "{}", process.stderr());
             let stdout = process.stdout();
@@ -46,7 +52,7 @@ impl Tuning {
     }
 
     fn out(&self) -> PathBuf {
-        self.home.path().join("site.toml")
+        self.home.path().join("my site.toml")
     }
 
     async fn get(&self, path: &str, headers: &[(&str, &str)]) -> Reply {
@@ -72,8 +78,19 @@ impl Tuning {
 
 async fn start_edge(origin: &ScriptedOrigin, file: &str) -> EdgeProcess {
     let (site, _) = parse_site_with_warnings(file, Path::new("site.toml")).unwrap();
-    EdgeProcess::start(origin, |edge| edge.site = vec![site]).await
+    EdgeProcess::start(origin, |edge| {
+        edge.site = vec![site];
+        edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()].into();
+    })
+    .await
 }
+
+/// Whether the client is at this machine. Tests name another address in `X-Forwarded-For`.
+fn is_from_office(seen: &ReceivedRequest) -> bool {
+    seen.header("x-forwarded-for") == Some("127.0.0.1")
+}
+
+const STRANGER: (&str, &str) = ("x-forwarded-for", "203.0.113.9");
 
 fn page(body: impl Into<String>) -> Script {
     ok(body.into()).header("content-type", "text/html")

@@ -18,6 +18,7 @@
 //! - [`report_samples`] what traffic reports request again, and show
 //! - [`private_responses`] no cache in front of the edge shares a protected page
 //! - [`echoes`] what the origin learns about host and user is in the key
+//! - [`script_requests`] a script gets no page in place of a part of it
 //! - [`untrusted_proxies`] what a peer that is no trusted proxy cannot claim
 //! - [`rule_changes`] rules that change while edges run; front doors, seeds
 
@@ -47,6 +48,7 @@ mod report_samples;
 mod rewrites;
 mod rule_changes;
 mod rule_origins;
+mod script_requests;
 mod signed_paths;
 mod signed_urls;
 mod signing_examples;

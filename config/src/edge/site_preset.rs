@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use crate::edge::Site;
 use crate::load::parse_unchecked;
-use crate::preset::COMMON;
+use crate::preset::{COMMON, HEALTH_CHECKS};
 use crate::query::Query;
 use crate::site_rule::check::{find_overriding, list_keys};
 use crate::site_rule::{SiteRule, When};
@@ -39,7 +39,7 @@ impl Site {
     /// Expands `preset`, and reports the limits that the result exceeds.
     pub fn expand_preset(&mut self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let Some(preset) = self.preset.take() else { return };
-        for text in [preset.site_file(), COMMON] {
+        for text in [preset.site_file(), HEALTH_CHECKS, COMMON] {
             self.add_preset(parse_unchecked(text, "preset").expect("a test reads every preset"));
         }
         let mut violations = Vec::new();

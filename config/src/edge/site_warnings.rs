@@ -7,6 +7,7 @@
 //! - `conditions`: `when` and `unless`
 //! - `actions`: keys of one rule
 //! - `overrides`: keys that other rules override
+//! - `tuned`: rules of `meridian tune`
 //! - `coverage`: whether conditions include or exclude each other
 
 mod actions;
@@ -14,6 +15,7 @@ mod conditions;
 mod coverage;
 mod overrides;
 mod settings;
+mod tuned;
 
 use crate::edge::Site;
 use crate::edge::site_warnings::actions::add_action_warnings;
@@ -22,6 +24,7 @@ use crate::edge::site_warnings::conditions::{
 };
 use crate::edge::site_warnings::overrides::add_override_warnings;
 use crate::edge::site_warnings::settings::{add_rule_limit_warnings, add_setting_warnings};
+use crate::edge::site_warnings::tuned::add_tune_warnings;
 use crate::site_rule::SiteRule;
 use crate::violation::{KeyPath, Violation};
 
@@ -53,6 +56,7 @@ impl Site {
             add_condition_warnings(self, rule, &at, &mut warnings);
             add_action_warnings(rule, &at, &mut warnings);
             add_rule_limit_warnings(self, rule, &at, &mut warnings);
+            add_tune_warnings(self, rule, &at, &mut warnings);
             add_override_warnings(self, index, &at, &mut warnings);
             let may_serve =
                 |host: &str| self.default || self.hosts.iter().any(|known| known.matches(host));

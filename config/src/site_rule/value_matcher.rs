@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::regex_pattern::RegexPattern;
 
+/// The name that stands for every query parameter.
+pub const ANY_PARAMETER: &str = "*";
+
 /// A condition on a header or query parameter.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct FieldTest {

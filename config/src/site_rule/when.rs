@@ -50,7 +50,8 @@ pub struct When {
     /// A condition on a request header. All must match.
     pub header: Vec<FieldTest>,
     /// A condition on a query parameter. All must match. Names and values are compared after
-    /// percent-decoding.
+    /// percent-decoding. The name `*` matches any parameter, so with `present = false` it selects
+    /// URLs without a query.
     pub query: Vec<FieldTest>,
     /// Response statuses, or classes of them.
     /// Example: `["404", "5xx"]`

@@ -127,12 +127,9 @@ pub struct EdgeTraffic {
     pub totals: Totals,
     /// Parts of the causes. The rest of a cause has no known detail.
     pub details: Vec<Detail>,
-    /// What comparing responses has shown about inputs of the cache key. Empty without a site.
-    pub evidence: Vec<Evidence>,
-    /// Sets of inputs in which two requests differed whose responses differed too.
+    /// Sets of analytics cookies and parameters in which two requests differed whose responses
+    /// differed too. Empty without a site.
     pub differing: Vec<Vec<String>>,
-    /// `differing` has overflowed, so the absence of a set proves nothing.
-    pub differing_is_full: bool,
     /// The sets of `differing` whose page also differs between identical requests, so that they
     /// prove nothing. `POST /v1/comparisons/{name}` finds them.
     #[serde(default)]
@@ -148,6 +145,9 @@ pub struct EdgeTraffic {
     /// The site's `query` setting as JSON, `{}` if it has none; `null` if rules or routes set
     /// several, or without a site.
     pub query: Option<serde_json::Value>,
+    /// Whether the site has the rules of `meridian tune`. False without a site.
+    #[serde(default)]
+    pub is_tuned: bool,
     /// Whether an origin of the site is failing. False without a site.
     #[serde(default)]
     pub is_origin_down: bool,
@@ -169,18 +169,6 @@ pub struct Detail {
     pub detail: String,
     /// Their number.
     pub requests: u64,
-    /// The longest common prefix of their paths.
-    pub prefix: String,
-}
-
-/// Pairs of fetches of one path that differed in an input and had equal responses.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Evidence {
-    /// The input with its prefix. With [`SET_COOKIE`], pairs of public responses to requests
-    /// without credentials that were equal apart from that header.
-    pub input: String,
-    /// The number of pairs.
-    pub equal: u64,
     /// The longest common prefix of their paths.
     pub prefix: String,
 }

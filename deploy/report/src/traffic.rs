@@ -1,6 +1,6 @@
 //! The traffic of all edges as one report, for the console and for `meridian traffic`.
 //!
-//! - `sum` adds up the responses of the edges · `advice` derives settings from the evidence ·
+//! - `sum` adds up the responses of the edges · `advice` derives settings from the causes ·
 //!   [`remedy`] lists their kinds ·
 //!   [`wording`] describes the causes · [`tail`] follows requests
 //!

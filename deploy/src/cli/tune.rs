@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
+use clap::builder::BoolishValueParser;
 use meridian_config::units::HumanDuration;
 
 /// `meridian tune`.
@@ -15,7 +16,7 @@ from standard input.
 
 Examples:
   meridian tune http://127.0.0.1:8000
-  meridian tune http://127.0.0.1:8000 --out shop.toml --ttl 1m")]
+  meridian tune http://127.0.0.1:8000 --out shop.toml --ttl 1m --pages yes")]
 pub(crate) struct TuneArgs {
     /// The URL of your application
     pub(crate) url: String,
@@ -28,4 +29,7 @@ pub(crate) struct TuneArgs {
     /// How old a cached page or asset may be, from 1s to 365d
     #[arg(long, value_name = "TIME", default_value = "5m")]
     pub(crate) ttl: HumanDuration,
+    /// Answer in advance whether to cache the pages that were the same for two guests
+    #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    pub(crate) pages: Option<bool>,
 }

@@ -1,31 +1,34 @@
 //! `meridian tune`: writes a site file from one visit to an application.
 //!
 //! - [`record`] passes the visit through an edge · [`compare`] repeats it as a [`guest`]
-//! - [`rules`] what that evidence allows · [`cookies`] which cookies may be hidden
+//! - [`rules`] what that evidence allows for assets, and [`pages`] for pages · [`cookies`] which cookies may be hidden
 //! - [`names`] the paths and names that may be shown · [`file`](mod@file) the site file
-//! - [`estimate`] which rules gain hits · [`report`] the result, and what stays uncached
+//! - [`input`] the answers · [`estimate`] which rules gain hits · [`report`] the result ·
+//!   [`causes`] what stays uncached
 //!
 //! # Invariants
 //! - The visit may have had no login, so a wrong conclusion may cost a feature, but never leak. Each
 //!   rule either leaves the guest check in force, or keeps the cookie from the origin.
+//! - A page gets a TTL only where the visit has seen it, and after a yes.
 //! - The file is written last, and never over another.
 
+mod causes;
 mod compare;
 mod cookies;
 mod estimate;
 mod file;
 mod guest;
+mod input;
 mod names;
+mod pages;
 mod record;
 mod report;
 mod rules;
 
 use std::io::{self, Write as _};
 use std::path::Path;
-use std::thread;
 
 use meridian_config::units::HumanDuration;
-use tokio::sync::mpsc;
 
 use crate::cli::tune::TuneArgs;
 use crate::commands::run::runtime;
@@ -33,8 +36,9 @@ use crate::commands::site::test::edge::TestEdge;
 use crate::commands::tune::compare::{Evidence, compare_visit};
 use crate::commands::tune::cookies::{ScriptCookie, find_script_cookies};
 use crate::commands::tune::estimate::Estimator;
-use crate::commands::tune::record::{Lines, record_visit, start_edge};
-use crate::commands::tune::rules::propose_rules;
+use crate::commands::tune::input::{Lines, ask_question, read_lines};
+use crate::commands::tune::record::{record_visit, start_guest_edge, start_visit_edge};
+use crate::commands::tune::rules::{Plan, Remedy, Rule, propose_rules};
 use crate::commands::up::advice::find_address_warning;
 use crate::commands::up::web_server::WebServer;
 use crate::error::CommandError;
@@ -53,7 +57,7 @@ pub(crate) fn run_tune(args: &TuneArgs) -> Result<(), CommandError> {
     let mut lines = read_lines();
     let evidence = runtime(2)?.block_on(async {
         check_origin(&server).await?;
-        let edge = start_edge(&server, args.listen)?;
+        let edge = start_visit_edge(&server, args.listen)?;
         let evidence = collect_evidence(&edge, &server, &mut lines).await;
         edge.stop().await?;
         evidence
@@ -61,20 +65,38 @@ pub(crate) fn run_tune(args: &TuneArgs) -> Result<(), CommandError> {
 
     print_notice("Estimating the hit ratio.");
     let estimator = Estimator::new(&server, args.ttl, &evidence)?;
-    let mut plan = propose_rules(&evidence, args.ttl);
-    let offered = estimator.select_cookies(&plan, find_script_cookies(&evidence))?;
-    for cookie in &offered {
-        if confirm_hiding(cookie, &mut lines)? {
-            plan.hidden_cookies.push(cookie.clone());
-        }
-    }
-    if plan.hidden_cookies.len() < offered.len() {
-        plan.hidden_cookies = estimator.select_cookies(&plan, plan.hidden_cookies.clone())?;
-    }
-    estimator.remove_useless(&mut plan)?;
+    let plan = choose_plan(&estimator, args, &mut lines)?;
     let report = report::format_report(&estimator, &plan, &args.out)?;
     write_new_file(&args.out, &file::format_site(&server, &plan))?;
     write_text(&report)
+}
+
+/// The rules that gain hits, as far as the user agrees to them.
+fn choose_plan<'e>(
+    estimator: &Estimator<'e>,
+    args: &TuneArgs,
+    lines: &mut Lines,
+) -> Result<Plan<'e>, CommandError> {
+    let mut plan = propose_rules(estimator.evidence, args.ttl);
+    let is_for_pages = |rule: &Rule<'_>| rule.remedy == Remedy::PageTtl;
+    if args.pages == Some(false) {
+        plan.rules.retain(|rule| !is_for_pages(rule));
+    }
+    for cookie in estimator.select_cookies(&plan, find_script_cookies(estimator.evidence))? {
+        if confirm_hiding(&cookie, lines)? {
+            plan.hidden_cookies.push(cookie);
+        }
+    }
+    estimator.remove_useless(&mut plan)?;
+    if args.pages.is_none()
+        && let Some(rule) = plan.rules.iter().find(|rule| is_for_pages(rule))
+        && !confirm_pages(rule, plan.ttl, lines)?
+    {
+        plan.rules.retain(|rule| !is_for_pages(rule));
+    }
+    // After a no, hiding a cookie may gain nothing.
+    plan.hidden_cookies = estimator.select_cookies(&plan, plan.hidden_cookies.clone())?;
+    Ok(plan)
 }
 
 async fn collect_evidence(
@@ -86,7 +108,9 @@ async fn collect_evidence(
         print_notice(&warning);
     }
     let visit = record_visit(edge, lines).await?;
-    let evidence = compare_visit(edge, visit).await;
+    let guest_edge = start_guest_edge(server)?;
+    let evidence = compare_visit(guest_edge.address, visit).await;
+    guest_edge.stop().await?;
     // An application that has stopped meanwhile leaves too little evidence.
     check_origin(server).await?;
     if evidence.resources.is_empty() {
@@ -106,26 +130,28 @@ async fn check_origin(server: &WebServer) -> Result<(), CommandError> {
     }
 }
 
-/// Reads standard input on a thread of its own, because a read cannot be cancelled.
-fn read_lines() -> Lines {
-    let (sender, lines) = mpsc::channel(1);
-    thread::spawn(move || {
-        io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.blocking_send(line))
-    });
-    lines
-}
-
 fn confirm_hiding(cookie: &ScriptCookie, lines: &mut Lines) -> Result<bool, CommandError> {
-    write_text(&format!(
-        "The cookie \"{}\" changed none of {}. Hide it from the application? Say no if it is a login. [y/N]",
+    let question = format!(
+        "The cookie \"{}\" changed none of {}. Hide it from the application? Say no if it is a login.",
         cookie.name,
         format_count(cookie.pages, "page")
-    ))?;
-    let Some(answer) = lines.blocking_recv() else {
-        print_notice("No answer, so the application still gets it.");
-        return Ok(false);
-    };
-    Ok(matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes"))
+    );
+    ask_question(&question, "the application still gets it", lines)
+}
+
+fn confirm_pages(
+    rule: &Rule<'_>,
+    ttl: HumanDuration,
+    lines: &mut Lines,
+) -> Result<bool, CommandError> {
+    let patterns = Vec::from_iter(rule.patterns.keys().map(String::as_str));
+    let question = format!(
+        "These pages were the same for two different guests: {} ({}).\n\
+         Cache them for {ttl}? Guests would see a change only after that time, or a purge.",
+        patterns.join(", "),
+        format_count(rule.count_targets(), "page")
+    );
+    ask_question(&question, "they are not cached", lines)
 }
 
 fn describe_file_error(path: &Path, error: &io::Error) -> CommandError {

@@ -7,11 +7,15 @@
 //! Applications send personal pages without any caching header, so only a TTL that the origin or a
 //! rule has stated shows that clients with and without credentials see the same.
 
+use http::HeaderMap;
+
 use crate::cache_control::CacheControl;
 use crate::cache_meta::{Audience, CacheMeta};
+use crate::content_kind::ContentKind;
 use crate::freshness::LifetimeSource;
 use crate::identity::Credentials;
 use crate::policy::Policy;
+use crate::script_request::{SCRIPT_HEADERS, is_from_script};
 use crate::stored::StoredHead;
 
 impl Audience {
@@ -43,6 +47,25 @@ impl CacheMeta {
     /// Whether another edge may judge the response like a guest's, if its client has only cookies.
     pub fn is_for_anyone(&self) -> bool {
         self.audience == Audience::Anyone && self.fits_last_resort && !self.is_personal
+    }
+}
+
+impl<F> StoredHead<F> {
+    /// Whether this is HTML of which the origin has said neither that it may be reused, nor that it
+    /// differs for scripts.
+    #[inline]
+    pub fn is_only_for_navigations(&self) -> bool {
+        self.kind == ContentKind::Page
+            && !self.has_stated_ttl()
+            && self.lifetime_source != LifetimeSource::Heuristic
+            && !self.is_error()
+            && !self.vary.names().any(|name| SCRIPT_HEADERS.contains(name))
+    }
+
+    /// Whether `request` neither gets this response while the origin works, nor replaces or outdates it.
+    #[inline]
+    pub fn is_passed_by(&self, request: &HeaderMap) -> bool {
+        self.is_only_for_navigations() && is_from_script(request)
     }
 }
 

@@ -68,7 +68,7 @@ pub struct Forward<S> {
 }
 
 impl<S> Forward<S> {
-    /// Whether a response is stored, but only for clients without this one's credentials.
+    /// Whether a response is stored, but only for other clients.
     pub fn is_for_others(&self) -> bool {
         self.reason == Fwd::ForOthers
     }
@@ -90,7 +90,8 @@ pub enum Fwd {
     UriMiss,
     /// Nothing stored that `Vary` selects.
     VaryMiss,
-    /// The stored response is not for this client: see [`crate::audience`]. Its token is `miss`.
+    /// The stored response is not for this client: see [`crate::audience`] and
+    /// [`crate::script_request`]. Its token is `miss`.
     ForOthers,
     /// The request's directives require it.
     Request,
@@ -154,13 +155,14 @@ pub fn check_audience<F, S: AsRef<StoredHead<F>> + Clone>(
         }
         Decision::Forward(_) | Decision::Unsatisfiable => return decision,
     };
-    if admits(stored.as_ref(), client, policy) {
+    let is_passed_by = stored.as_ref().is_passed_by(request.headers);
+    if !is_passed_by && admits(stored.as_ref(), client, policy) {
         return decision;
     }
     // A guest's page may be better than an error, but a guest's error is not.
     let stale = stale.filter(|stale| !stale.as_ref().is_error());
     let directives = ClientDirectives::new(request, policy);
-    let store = *request.method == Method::GET && !directives.obeyed.no_store;
+    let store = *request.method == Method::GET && !directives.obeyed.no_store && !is_passed_by;
     directives.forward(Forward {
         reason: Fwd::ForOthers,
         validate: None,

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use http::header::ACCEPT;
 use http::{HeaderMap, StatusCode};
 
 use crate::cache_control::RequestDirectives;
@@ -14,6 +13,7 @@ use crate::freshness::Lifetime;
 use crate::identity::Credentials;
 use crate::policy::Policy;
 use crate::reusable::may_serve_fresh;
+use crate::script_request::{accepts_html, is_from_script};
 use crate::stale_limits::StaleLimits;
 use crate::stored::{StoredHead, requires_revalidation};
 use crate::targeted::EffectiveDirectives;
@@ -66,6 +66,7 @@ pub struct FallbackClient {
     pub refuses_cache: bool,
     /// Its `Accept` names HTML, as that of a health check does not.
     pub accepts_html: bool,
+    pub is_script: bool,
     /// The response is a public variant that its request does not select.
     has_other_variant: bool,
 }
@@ -79,11 +80,11 @@ impl FallbackClient {
         } else {
             Audience::Anyone
         };
-        let mut accepted = request.get_all(ACCEPT).iter().filter_map(|line| line.to_str().ok());
         Self {
             audience,
             refuses_cache: RequestDirectives::from_headers(request).no_cache,
-            accepts_html: accepted.any(|line| line.contains("html")),
+            accepts_html: accepts_html(request),
+            is_script: is_from_script(request),
             has_other_variant: false,
         }
     }
@@ -175,7 +176,8 @@ fn find_needed_permit<F>(
         return None;
     }
     // The origin has not failed. It expects to see each request, or sends something else by now.
-    if cause.is_transient() && (!had_ttl || head.is_superseded) {
+    let is_passed_by = client.is_script && head.is_only_for_navigations();
+    if cause.is_transient() && (!had_ttl || head.is_superseded || is_passed_by) {
         return None;
     }
     let is_own = is_admitted && !client.has_other_variant;

@@ -6,6 +6,7 @@
 //! | [`verdict`] | whether a response is cached, and its effect on older ones |
 //! | [`fallback`] | whether a cached response may replace a failure |
 //! | [`audience`] | which clients a cached response is for |
+//! | [`script_request`] | which cached pages are not for the requests of scripts |
 //! | [`identity`], [`claims`] | the credentials of a request, and what a proxy says about its client |
 //! | [`content_kind`], [`event_stream`] | whether a response is a page, a static asset or a stream |
 //! | [`update`] | a cached head merged with a 304 |
@@ -49,6 +50,7 @@ pub mod claims;
 pub mod content_kind;
 pub mod event_stream;
 pub mod identity;
+pub mod script_request;
 pub mod update;
 
 pub mod persisted;

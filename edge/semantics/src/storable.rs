@@ -48,6 +48,8 @@ pub enum NotStorable {
     VaryAny,
     /// The response varies by a request header that the edge sets itself.
     VaryByEdge,
+    /// HTML without a stated TTL that a script has requested. It may be only a part of the page.
+    Script,
     /// An owner or a shield has marked it for one client.
     NotShared,
     /// No lifetime, no basis for a heuristic, and no validator.
@@ -76,6 +78,7 @@ impl NotStorable {
             Self::SetCookie => "set-cookie",
             Self::VaryAny => "vary-any",
             Self::VaryByEdge => "vary-by-edge",
+            Self::Script => "script",
             Self::NotShared => "not-shared",
             Self::NoLifetime => "no-lifetime",
             Self::NoValidator => "no-validator",

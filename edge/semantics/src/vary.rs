@@ -26,6 +26,7 @@ use crate::identity::{ClientIdentity, is_credential_header};
 use crate::language::{LanguagePolicy, Languages};
 use crate::list;
 use crate::lookup::list_lines;
+use crate::script_request::{DATA_REQUEST, asks_for_data};
 
 /// `Vary` is `*` or invalid: no later request matches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -214,7 +215,7 @@ impl SelectingValue {
     fn from_request(name: &HeaderName, request: &HeaderMap) -> Self {
         if *name == ACCEPT_ENCODING {
             Self::Codings(Codings::from_request(request))
-        } else if request.contains_key(name) {
+        } else if request.contains_key(name) && name.as_str() != DATA_REQUEST {
             Self::Text(canonical_value(name, request).collect())
         } else {
             Self::Absent
@@ -223,6 +224,7 @@ impl SelectingValue {
 
     fn matches(&self, name: &HeaderName, request: &HeaderMap) -> bool {
         match self {
+            Self::Absent if name.as_str() == DATA_REQUEST => !asks_for_data(request),
             Self::Absent => !request.contains_key(name),
             Self::Codings(codings) => *codings == Codings::from_request(request),
             Self::Coded { codings, rejected_by } => {

@@ -233,6 +233,10 @@ impl Candidate<'_> {
         if !head.vary.is_empty() && varies_by_edge(response.headers) {
             return Err(NotStorable::VaryByEdge);
         }
+        // An error page is fetched for the edge, and an update has the body of a navigation.
+        if matches!(source, Source::Get | Source::Proven) && head.is_passed_by(request.headers) {
+            return Err(NotStorable::Script);
+        }
         self.allow_last_resort(&mut head);
         if !request.identity.may_go_to_disk() {
             head.memory_only = true;

@@ -18,6 +18,8 @@ pub struct Candidate {
     /// Its index in `try_files`.
     pub rank: usize,
     pub path: String,
+    /// It is the page of a single-page app, which stands in for every path without a file.
+    pub is_app_page: bool,
 }
 
 /// The setting for requests that match these rules. A rule with its own origin inherits none.
@@ -41,12 +43,19 @@ pub fn list_candidates(
         return candidates;
     }
     let route = site.find_route(matched);
-    for (rank, template) in find_templates(site, matched).iter().enumerate() {
+    let templates = find_templates(site, matched);
+    for (rank, template) in templates.iter().enumerate() {
+        let is_app_page = rank + 1 == templates.len()
+            && !candidates.is_empty()
+            && is_fixed(template)
+            && template.ends_with(".html")
+            && template.strip_prefix(path) != Some("index.html")
+            && site.find_fallback_origin(matched).is_none();
         let Some(path) = expand_template(template, path) else { continue };
         // A route can only rewrite the paths of its rule.
         let is_reachable = route.is_none_or(|route| site.rules.matches_path(route.rule, &path));
         if is_reachable && candidates.iter().all(|earlier| earlier.path != path) {
-            candidates.push(Candidate { rank, path });
+            candidates.push(Candidate { rank, path, is_app_page });
         }
     }
     candidates

@@ -218,6 +218,7 @@ fn read_traffic(edge: &Edge, query: &str) -> Result<EdgeTraffic, AdminError> {
     add_counts(&mut report, sites, now, minutes, is_since_change);
     if let Some(site) = site {
         site.traffic.findings.lock().copy_evidence_to(&mut report);
+        report.is_tuned = site.config.is_tuned();
         report.uncompressed = site.traffic.uncompressed.load(Ordering::Relaxed);
         let mut origins = site.origins.iter().filter(|origin| !origin.is_shield);
         report.is_origin_down = origins.any(|origin| is_down(origin, edge.clock.now()));

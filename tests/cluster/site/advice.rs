@@ -215,7 +215,7 @@ async fn nothing_is_advised_for_data_or_errors_without_a_ttl() {
 async fn broken_advice_is_caught() {
     let cluster = Cluster::start(&[]).await;
     let site = Site::add(&cluster, "parameter").await;
-    let error = site.check_advice("lick").await;
+    let error = site.check_advice("clid").await;
     assert!(error.unwrap_err().contains("does not work"));
 }
 
@@ -236,6 +236,8 @@ async fn no_setting_is_advised_where_it_could_harm_or_would_not_help() {
         "/no-cache",
         "/zero",
         "/no-validator",
+        "/style.css?v=#",
+        "/feed?since=#",
     ];
     for (number, request) in requests.repeat(REQUESTS).into_iter().enumerate() {
         site.get(&request.replace('#', &number.to_string())).await;

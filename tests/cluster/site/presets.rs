@@ -146,6 +146,7 @@ async fn site_get_shows_the_preset_before_the_own_rules() {
         [
             "preset-analytics",
             "preset-last-resort",
+            "health-checks",
             "django-visitors",
             "django-language",
             "django-not-assets",

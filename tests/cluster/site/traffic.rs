@@ -96,17 +96,17 @@ async fn wait_for_notice(process: &Process, text: &str) {
 /// Five pages; three requests in five have a unique click id.
 fn make_clicked_path(round: usize, number: usize) -> String {
     let page = format!("/page-{}", number / 5 % 5);
-    if number % 5 < 2 { page } else { format!("{page}?click=secret{round}x{number}") }
+    if number % 5 < 2 { page } else { format!("{page}?gclid=secret{round}x{number}") }
 }
 
 #[tokio::test]
 async fn advice_gives_the_hit_ratio_that_the_trial_predicts() {
     let shop = Shop::start().await;
     let before = shop.send_requests(|number| make_clicked_path(0, number)).await;
-    let cause = shop.find_cause("?click").await;
+    let cause = shop.find_cause("?gclid").await;
     assert_eq!((cause["cause"].as_str(), cause["share"].as_f64()), (Some("query"), Some(0.6)));
     let advice = cause["advice"].as_str().unwrap_or_default();
-    assert_eq!(advice, "[query]\ndrop = [\"click\"]", "{cause:#}");
+    assert_eq!(advice, "[query]\ndrop = [\"gclid\"]", "{cause:#}");
     let text = shop.run(&["traffic", "misses"]).await.stdout;
     assert!(
         list_blocks(&text, "end of the site file") == [format!("{advice}\n")]
@@ -140,7 +140,7 @@ async fn a_parameter_that_rarely_matters_gets_no_advice_and_fails_the_trial() {
     shop.send_requests(|number| format!("/item?v={number}")).await;
     let cause = shop.find_cause("?v").await;
     assert!(cause["advice"].is_null(), "{cause:#}");
-    assert!(cause["hint"].as_str().unwrap().contains("responses differed"), "{cause:#}");
+    assert!(cause["hint"].as_str().unwrap().contains("may use"), "{cause:#}");
 
     // An interrupted trial has seen nothing, and makes way for the next.
     let file = shop.write_file("query.drop = ['v']");
@@ -251,12 +251,16 @@ const SAMPLE: &str = r#"{"key":"*","wgRequestId":"[differs]"#;
 async fn a_page_that_always_differs_is_not_blamed_on_a_cookie() {
     let (origin, edge) = start_wiki().await;
     send_visitors(&edge, "_ga").await;
-    let text = wait_for_misses(&edge, SAMPLE).await;
-    assert!(text.contains("meridian tune"), "{text}");
-    assert!(!text.contains("responses differed") && !text.contains("cret"), "{text}");
+    let find_sample = async || {
+        let ended = Process::run(&["traffic", "misses", "--json", "--edge", edge.admin()]).await;
+        let report: Value = serde_json::from_str(&ended.stdout).unwrap();
+        (report["unstable"][0]["difference"] == SAMPLE).then_some(())
+    };
+    eventually("the page is checked", WAIT_TIMEOUT, find_sample).await;
 
     // The page is checked once, without cookies and without filling the cache.
-    wait_for_misses(&edge, SAMPLE).await;
+    let text = wait_for_misses(&edge, "meridian tune").await;
+    assert!(!text.contains("differ") && !text.contains("cret"), "{text}");
     let fetches = origin.requests("/page");
     assert!(fetches.len() == 5 && fetches[3..].iter().all(|seen| seen.header("cookie").is_none()));
     assert!(!edge.get("/page").await.cache_status().contains("; hit"));

@@ -185,9 +185,9 @@ async fn the_file_passes_check_and_runs_with_up() {
     for path in ["/", "/static/a.js"] {
         tuning.get(path, &[]).await;
     }
-    let ended = tuning.end("").await;
+    let ended = tuning.end("y\n").await;
     assert!(
-        ended.stdout.contains("about 100 % of the requests would be hits; without it, 0 %"),
+        ended.stdout.contains("about 100 % of the requests; without the file, 0 %"),
         "{ended:?}"
     );
 

@@ -2,19 +2,22 @@
 //! edge with the written file. No client may get a response that was made for another.
 //!
 //! The sites mark what is personal as badly as the default rules allow: a user's response may have
-//! any caching header. `MERIDIAN_FUZZ_SEED` selects other sites.
+//! any caching header. Some pages also differ between guests, without a header that says so, and the
+//! visit misses some of those. `MERIDIAN_FUZZ_SEED` selects other sites.
 
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use http::Method;
+use meridian_tests::client::Client;
 use meridian_tests::origin::{ReceivedRequest, Script, ScriptedOrigin, ok, status};
 use meridian_tests::size::choose_size;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::tune::{Tuning, start_edge};
+use crate::tune::{STRANGER, Tuning, is_from_office, page, start_edge};
 
 const FOLDERS: [&str; 4] = ["/", "/static/", "/static/app/", "/media/"];
 const FILES_PER_FOLDER: usize = 8;
@@ -124,10 +127,86 @@ fn respond(file: &File, seen: &ReceivedRequest, serial: u32) -> Script {
     response.header("content-type", file.content_type)
 }
 
+/// What a page without caching headers depends on.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Input {
+    Nothing,
+    Address,
+    Device,
+    Language,
+    Time,
+    Writes,
+}
+
+/// The guests of pages. The first is like the visitor.
+const GUESTS: [Headers; 4] = [
+    &[("accept-language", "nl,en;q=0.9")],
+    &[("accept-language", "nl"), STRANGER],
+    &[("accept-language", "nl"), ("user-agent", "Mozilla/5.0 (iPhone) Mobile")],
+    &[("accept-language", "en")],
+];
+
+#[derive(Debug, Clone)]
+struct Page {
+    target: String,
+    input: Input,
+    is_visited: bool,
+}
+
+/// What changes pages, apart from the request.
+#[derive(Default)]
+struct World {
+    time: AtomicU32,
+    writes: AtomicU32,
+}
+
+fn generate_pages(rng: &mut StdRng) -> Vec<Page> {
+    let inputs = [Input::Address, Input::Device, Input::Language, Input::Time, Input::Writes];
+    let mut pages = Vec::new();
+    for folder in ["/", "/blog/", "/docs/", "/docs/api/", "/shop/"] {
+        let share = *[0.0, 0.5].choose(rng).unwrap();
+        let start = pages.len();
+        for name in ["a", "b", "c", "d", "e", "a?id=1"] {
+            let is_plain = !rng.random_bool(if name.contains('?') { 0.8 } else { share });
+            let input = if is_plain { Input::Nothing } else { *inputs.choose(rng).unwrap() };
+            pages.push(Page {
+                target: format!("{folder}{name}"),
+                input,
+                is_visited: rng.random_bool(0.6),
+            });
+        }
+        // The owner vouches for a folder of which the visit has seen only plain pages.
+        let mut own = pages[start..].iter_mut().filter(|page| !page.target.contains('?'));
+        if let Some(page) = own.find(|page| page.input != Input::Nothing).filter(|_| folder != "/")
+        {
+            page.is_visited = true;
+        }
+    }
+    pages
+}
+
+fn render_page(input: Input, seen: &ReceivedRequest, world: &World) -> Script {
+    match input {
+        Input::Nothing => page("plain"),
+        Input::Address if is_from_office(seen) => page("office"),
+        Input::Address => status(403),
+        Input::Device => page(
+            seen.header("user-agent").is_some_and(|agent| agent.contains("Mobile")).to_string(),
+        ),
+        Input::Language => {
+            page(seen.header("accept-language").unwrap_or_default().starts_with("en").to_string())
+        }
+        Input::Time => page(world.time.load(Ordering::Relaxed).to_string()),
+        Input::Writes => page(world.writes.load(Ordering::Relaxed).to_string()),
+    }
+}
+
 /// A generated site, and the file that `tune` has written for it.
 struct Case {
     origin: ScriptedOrigin,
     files: Vec<File>,
+    pages: Vec<Page>,
+    world: Arc<World>,
     site_file: String,
     rng: StdRng,
 }
@@ -145,8 +224,23 @@ impl Case {
             });
         }
         origin.script("/", ok("public").header("content-type", "text/html"));
-        let tuning = Tuning::start(&origin.url()).await;
+        let pages = generate_pages(&mut rng);
+        let world = Arc::new(World::default());
+        for Page { target, input, .. } in pages.clone() {
+            let world = Arc::clone(&world);
+            origin.script_fn(&target, move |seen| render_page(input, seen, &world));
+        }
+        let tuning = Tuning::start_with(&origin.url(), &["--pages", "yes"]).await;
         tuning.get("/", &[]).await;
+        for page in pages.iter().filter(|page| page.is_visited) {
+            // A cookie hides the difference between a write and a login.
+            let cookie = ("cookie", "theme=1");
+            let own = (page.input == Input::Writes).then_some(cookie);
+            tuning.get(&page.target, &Vec::from_iter(GUESTS[0].iter().copied().chain(own))).await;
+        }
+        Client::request(Method::POST, &format!("{}/write", tuning.url), &[], "a".into()).await;
+        world.writes.fetch_add(1, Ordering::Relaxed);
+        world.time.fetch_add(1, Ordering::Relaxed);
         let mut cookie = "consent=1".to_owned();
         for file in files.iter().filter(|file| file.is_visited) {
             let reply = tuning.get(&file.path, &[("cookie", &cookie)]).await;
@@ -154,8 +248,8 @@ impl Case {
                 cookie = format!("consent=1; {session}");
             }
         }
-        let site_file = tuning.finish("y\n").await.file;
-        Self { origin, files, site_file, rng }
+        let site_file = tuning.finish("y\ny\n").await.file;
+        Self { origin, files, pages, world, site_file, rng }
     }
 
     /// The violations with `site_file`, and the number of hits on files that the origin gives no TTL.
@@ -182,6 +276,19 @@ impl Case {
                     _ => {}
                 }
                 gained += usize::from(reply.is_hit() && file.headers != FRESH);
+            }
+        }
+        for page in &self.pages {
+            let mut guests = GUESTS;
+            guests.shuffle(&mut self.rng);
+            for headers in guests {
+                self.world.time.fetch_add(1, Ordering::Relaxed);
+                self.world.writes.fetch_add(1, Ordering::Relaxed);
+                if edge.get_with(&page.target, headers).await.is_hit()
+                    && page.input != Input::Nothing
+                {
+                    violations.push(format!("another guest's page: {headers:?}, {page:?}"));
+                }
             }
         }
         (violations, gained)
@@ -214,6 +321,8 @@ async fn broken_files_are_caught() {
         ("\nttl =", "\nstore_with_cookies = true\nttl =", "a user's response"),
         ("private|no-store|", "", "a secret"),
         ("set_cookie = \"strip\"", "", "a replaced login"),
+        ("name = \"pages\"\nwhen.path", "name = \"pages\"\n# ", "another guest's page"),
+        ("when.query", "# ", "another guest's page"),
     ];
     for seed in list_seeds(64) {
         let mut case = Case::tune(seed).await;

@@ -41,7 +41,10 @@ async fn a_folder_gets_a_ttl_only_for_its_public_assets() {
     let control = |value| script("code").header("cache-control", value);
     origin.script("/static/a.js", control("no-cache"));
     origin.script("/static/b.js", control("public, max-age=0"));
-    origin.script("/static/logo.png", image("logo").header("cache-control", "no-cache"));
+    origin.script(
+        "/static/logo.png",
+        image("logo").header("cache-control", "no-cache").header("etag", "\"1\""),
+    );
     origin.script("/static/long.js", control("max-age=86400"));
     origin.script("/static/me.png", image("me").header("cache-control", "Private, no-cache"));
     origin.script("/static/key.js", control("no-cache").header("cache-control", "no-store"));
@@ -138,8 +141,8 @@ async fn pages_are_cached_only_for_guests_and_only_where_they_are_stable() {
         _ => page("package"),
     });
     origin.script("/products/1.json", ok("{}").header("content-type", "application/json"));
-    let paths = ["/", "/products/1", "/cart/new", "/package"];
-    let tuned = tune(&origin, &paths.map(|path| (path, "")), "").await;
+    let paths = ["/", "/products/1", "/products/3", "/products/4", "/cart/new", "/package"];
+    let tuned = tune(&origin, &paths.map(|path| (path, "")), "y\n").await;
     assert!(tuned.output.contains("send Vary: Accept"), "{tuned:?}");
     let edge = start_edge(&origin, &tuned.file).await;
 
@@ -167,7 +170,7 @@ async fn a_page_that_repeats_a_header_is_cached_only_with_vary() {
             .header("vary", "accept-language")
     });
     let paths = ["/referer/page", "/accept-language/page", "/user-agent/page", "/varied/page"];
-    let tuned = tune(&origin, &paths.map(|path| (path, "")), "").await;
+    let tuned = tune(&origin, &paths.map(|path| (path, "")), "y\n").await;
     let edge = start_edge(&origin, &tuned.file).await;
 
     for (name, path) in names.into_iter().zip(paths) {
@@ -186,7 +189,7 @@ async fn a_rule_that_gains_nothing_is_left_out() {
     origin.script("/img/a.png", image("a").header("vary", "*"));
     let visit = [("/", ""), ("/static/a.js", ""), ("/img/a.png", ""), ("/", "consent=1")];
     let tuned = tune(&origin, &visit, "y\n").await;
-    assert_eq!(tuned.file.matches("[[rule]]").count(), 1, "{tuned:?}");
+    assert_eq!(tuned.file.matches("[[rule]]").count(), 2, "{tuned:?}");
     assert!(tuned.file.contains("last_resort") && !tuned.output.contains("[y/N]"), "{tuned:?}");
     assert!(tuned.output.contains("send Cache-Control: public, max-age=300"), "{tuned:?}");
 }
@@ -199,7 +202,7 @@ async fn data_is_neither_repeated_nor_called_public() {
     let tuned = tune(&origin, &[("/-/static/a.js", "sid=1"), ("/-/data/me", "sid=1")], "").await;
     assert_eq!(origin.count("/-/data/me"), 1);
     assert!(
-        tuned.output.contains("JSON: /-/data/*") && !tuned.output.contains("public"),
+        tuned.output.contains("JSON: /-/data/*\n        They were not compared. Only if"),
         "{tuned:?}"
     );
     assert!(tuned.file.contains(r#"when.path = ["/-/static/*"]"#), "{tuned:?}");
@@ -232,7 +235,7 @@ async fn the_cookie_of_a_banner_is_hidden_only_after_a_yes() {
     assert!(declined.output.contains(r#"these cookies: "consent", "user""#), "{declined:?}");
     assert!(!declined.file.contains("consent"), "{declined:?}");
 
-    let edge = start_edge(&origin, &tune(&origin, &visit, "y\n").await.file).await;
+    let edge = start_edge(&origin, &tune(&origin, &visit, "y\ny\n").await.file).await;
     wait_for_hit(&edge, "/", &[("cookie", "consent=2")]).await;
     assert_eq!(edge.get_with("/", &[("cookie", "consent=2; user=2")]).await.text(), "hello");
     let form = format!("{}/form", edge.url());
@@ -251,7 +254,42 @@ async fn a_cookie_that_may_be_a_login_is_not_offered() {
     ];
     for visit in visits {
         let tuned = tune(&origin, visit, "y\n").await;
-        assert!(!tuned.output.contains("[y/N]"), "{tuned:?}");
+        assert!(!tuned.output.contains("Hide it"), "{tuned:?}");
         assert!(!tuned.file.contains("cookies.remove"), "{tuned:?}");
     }
+}
+
+#[tokio::test]
+async fn a_captcha_gets_no_ttl_from_its_folder() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script(
+        "/img/logo.png",
+        image("logo").header("cache-control", "no-cache").header("etag", "\"1\""),
+    );
+    origin.script("/img/plain.png", image("plain"));
+    let captchas =
+        [("cache-control", "no-cache"), ("cache-control", "max-age=0"), ("pragma", "no-cache")];
+    for (number, (name, value)) in captchas.into_iter().enumerate() {
+        origin.script(&format!("/img/captcha{number}.png"), image("code").header(name, value));
+    }
+    let tuned = tune(&origin, &[("/img/logo.png", ""), ("/img/plain.png", "")], "y\n").await;
+    let edge = start_edge(&origin, &tuned.file).await;
+    for path in ["/img/logo.png", "/img/plain.png"] {
+        wait_for_hit(&edge, path, &[]).await;
+    }
+    for path in (0..captchas.len()).map(|number| format!("/img/captcha{number}.png")) {
+        edge.get(&path).await;
+        assert!(!edge.get(&path).await.is_hit(), "{path}");
+    }
+}
+
+#[tokio::test]
+async fn the_estimate_counts_the_guest_checks_that_fail() {
+    let origin = ScriptedOrigin::start().await;
+    let fresh = |body: &str| image(body).header("cache-control", "max-age=3600");
+    origin.script_default(fresh("public"));
+    origin.script_fn("/me/photo.png", move |seen| fresh(seen.header("cookie").unwrap_or("nobody")));
+    let paths = ["/img/a.png", "/img/b.png", "/img/c.png", "/me/photo.png"];
+    let tuned = tune(&origin, &paths.map(|path| (path, "sid=1")), "").await;
+    assert!(tuned.output.contains("about 50 % of the requests"), "{tuned:?}");
 }

@@ -216,3 +216,58 @@ async fn a_user_gets_her_picture_after_a_guest_was_refused() {
     }
     wrong.assert_none();
 }
+
+#[tokio::test]
+async fn health_checks_and_cron_calls_reach_the_application() {
+    let paths = ["/healthz", "/api/Health/", "/health/live", "/up", "/cron.php", "/__heartbeat__"];
+    let browser = [("accept", "text/html")];
+    for preset in ["django", "wordpress", "nextjs"] {
+        let (origin, edge) = start(preset).await;
+        let page = if preset == "nextjs" { ok("ok").header(YEAR.0, YEAR.1) } else { ok("ok") };
+        origin.script_default(page);
+        for path in paths.into_iter().chain(["/healthcare"]) {
+            get(&edge, path, &browser).await;
+        }
+        origin.script_default(status(503));
+        for path in paths {
+            assert_eq!(get(&edge, path, &browser).await.status, 503, "{preset} {path}");
+        }
+        assert!(get(&edge, "/healthcare", &browser).await.is_hit(), "{preset}");
+    }
+}
+
+#[tokio::test]
+async fn a_browser_gets_no_fragment() {
+    for preset in ["django", "wordpress"] {
+        let (origin, edge) = start(preset).await;
+        origin.script_fn("/", |seen| ok(seen.header("hx-request").map_or("page", |_| "part")));
+        for (headers, want) in [(&[("hx-request", "true")][..], "part"), (&[], "page")].repeat(2) {
+            assert_eq!(get(&edge, "/", headers).await.text(), want, "{preset}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn spa_gives_a_script_the_404_of_its_api() {
+    let (origin, edge) = start("spa").await;
+    let html = ("content-type", "text/html");
+    origin.script("/index.html", ok("app").header(html.0, html.1));
+    origin.script("/about.html", ok("about").header(html.0, html.1));
+    origin.script("/orders/7", status(404).body("no order").header(JSON.0, JSON.1));
+    origin.script("/orders", ok("[]").header(JSON.0, JSON.1).header("cache-control", "max-age=60"));
+    let script = &[("sec-fetch-dest", "empty"), ("sec-fetch-mode", "cors")][..];
+    let turbo = &[script, &[("accept", "text/html")]].concat()[..];
+    let rows = [
+        ("/orders/7", script, 404, "no order"),
+        ("/orders/7", &[], 200, "app"),
+        ("/orders/7", turbo, 200, "app"),
+        ("/about", script, 200, "about"),
+        ("/", script, 200, "app"),
+    ];
+    for (path, headers, code, body) in rows.repeat(2) {
+        let reply = get(&edge, path, headers).await;
+        assert_eq!((reply.status.as_u16(), reply.text()), (code, body), "{path} {headers:?}");
+    }
+    get(&edge, "/orders", &[]).await;
+    assert!(get(&edge, "/orders", script).await.is_hit());
+}

@@ -40,7 +40,7 @@ fn list_repeated(origin: &ScriptedOrigin) -> Vec<String> {
 #[tokio::test]
 async fn misses_repeat_no_query_and_show_only_public_pages() {
     let (origin, edge) = start().await;
-    let links = ["/page?token", "/account?key", "/staff/pay?month", "/en/staff/list?day"];
+    let links = ["/page?gclid", "/account?fbclid", "/staff/pay?utm_id", "/en/staff/list?dclid"];
     for (index, link) in links.into_iter().enumerate() {
         let visitor = AtomicU32::new(0);
         eventually("a difference", WAIT_TIMEOUT, async || {
@@ -53,7 +53,8 @@ async fn misses_repeat_no_query_and_show_only_public_pages() {
     }
     let url = format!("{}/v1/comparisons/default", edge.admin());
     let pages = Client::request(Method::POST, &url, &[], "".into()).await;
-    assert_eq!(list_repeated(&origin), ["/account", "/page"]);
+    let probes = ["/account?fbclid=meridiancompare", "/page?gclid=meridiancompare"];
+    assert_eq!(list_repeated(&origin), ["/account", probes[0], "/page", probes[1]]);
     assert!(
         pages.text().contains("public [differs]") && !pages.text().contains("personal"),
         "{pages:?}"

@@ -246,6 +246,10 @@ fn generate_request(dice: &mut Dice, site: &Site, page: &Page) -> Request {
             request.set_header(name, dice.pick(values));
         }
     }
+    // These clients are scripts.
+    if request.has_header("x-device") || request.has_header("origin") {
+        request.set_header("hx-request", "true");
+    }
     if dice.has_hint("basic_auth") && dice.chance(0.85) {
         request.set_header("authorization", PASSWORD);
     }

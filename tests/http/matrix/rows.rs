@@ -289,6 +289,10 @@ fn list_headers() -> Vec<Row> {
     let proxied = get().header("via", "1.1 outer").header("forwarded", "for=192.0.2.7");
     vec![
         Row::new("Via and Forwarded", [Exchange::forward(proxied, ok()).origin_gets(get())]),
+        Row::new(
+            "a script's request",
+            [Exchange::forward(get().header("hx-request", "true"), ok())],
+        ),
         Row::new("a client reports a hung edge", [report.origin_gets(get())]),
         Row::new("empty last cookie", [empty_cookie]),
         Row::new("white space around a value", [padded]),

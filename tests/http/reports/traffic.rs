@@ -100,9 +100,6 @@ async fn planted_causes_are_counted_exactly() {
         let row = find_row(&report["details"], "detail", detail);
         assert_eq!((&row["requests"], &row["prefix"]), (&json!(requests), &json!(prefix)), "{row}");
     }
-    for (input, pairs) in [("?fbclid", 27), ("header:x-device", 29)] {
-        assert_eq!(find_row(&report["evidence"], "input", input)["equal"], pairs, "{input}");
-    }
     assert_eq!(find_row(&report["top"]["errors"], "name", "127.0.0.1/error/a")["value"], 30);
     let minutes = report["minutes"].as_array().unwrap().iter();
     assert_eq!(minutes.map(|it| it["totals"]["requests"].as_u64().unwrap()).sum::<u64>(), 330);
@@ -252,14 +249,10 @@ async fn one_different_body_in_fifty_is_found() {
         let (_origin, edge) = start(|_| {}).await;
         start_trial(edge.admin(), "default", &propose(json!({ "query": { "drop": ["v"] } }))).await;
         for index in 0..50 {
-            let differing = &read_traffic(edge.admin(), "site=default").await["differing"];
-            assert_eq!(*differing, json!([]), "{kind} {index}");
             edge.get(&format!("/{kind}/a?v={index}")).await;
             let conflicts = wait_for_trial(&edge, index + 1).await["conflicts"].clone();
             assert_eq!(conflicts, u64::from(index == 49), "{kind} {index}");
         }
-        let report = read_traffic(edge.admin(), "site=default").await;
-        assert_eq!(report["differing"], json!([["?v"]]), "{kind}");
         let trial = read_trial(edge.admin(), "default").await;
         let example = json!({ "url": format!("127.0.0.1/{kind}/a"), "inputs": ["?v"] });
         assert_eq!(trial["examples"], json!([example]));
@@ -267,16 +260,6 @@ async fn one_different_body_in_fifty_is_found() {
             (&trial["current"]["hits"], &trial["proposed"]["hits"]),
             (&json!(0), &json!(49))
         );
-    }
-}
-
-#[tokio::test]
-async fn a_parameter_that_makes_a_page_private_counts_as_a_difference() {
-    let (_origin, edge) = start(|_| {}).await;
-    for (token, differing) in [("a", json!([])), ("b", json!([])), ("valid", json!([["?preview"]]))]
-    {
-        edge.get(&format!("/post/1?preview={token}")).await;
-        assert_eq!(read_traffic(edge.admin(), "site=default").await["differing"], differing);
     }
 }
 

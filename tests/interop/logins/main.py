@@ -37,13 +37,13 @@ APPLICATIONS = {
 TUNED = APPLICATIONS | {"wordpress-plain": PlainWordPress()}
 
 
-def play_story(stage: Stage, application: Application, cache: str | None, program: str | None) -> Story:
+def play_story(stage: Stage, application: Application, cache: str | None, program: str | None, rules: str) -> Story:
     """The story changes the application, so each play starts a new one."""
     with stage:
         application.start(stage)
         relay = start_relay(stage)
         if program:
-            port = start_cluster(stage, program, relay)
+            port = start_cluster(stage, program, relay, rules)
         else:
             port = start_cache(stage, cache, None, relay) if cache else relay.server_port
         story = Story(application, relay, f"http://{application.host}:{port}")
@@ -56,7 +56,8 @@ def compare_stories(name: str, report: Report) -> None:
     meridian, packages = measure.stage.meridian, measure.stage.packages
     # A play mostly waits for its slow origin, so all run at once.
     with concurrent.futures.ThreadPoolExecutor() as pool:
-        plays = {cache: pool.submit(play_story, Stage(meridian, packages), measure.application, cache, program)
+        plays = {cache: pool.submit(play_story, Stage(meridian, packages), measure.application, cache, program,
+                                    measure.rules.get(cache, ""))
                  for cache, program in measure.caches.items()}
     stories = {cache: play.result() for cache, play in plays.items()}
     check_direct_play(stories[None])

@@ -7,13 +7,14 @@ import time
 import urllib.request
 
 from application import Application
-from caches import start_cache, start_relay
+from caches import WITH_TUNE, start_cache, start_relay
 from checks import check_direct_visitors
 from client import USERS, Client, Visit
 from freshness import allows_caching
 from recording import Recording, record_visit
 from stage import Stage
 from story import OUTAGE
+from tune_command import write_rules
 from visitor import Visitor
 
 VISITORS = 20
@@ -45,10 +46,10 @@ class Crowd:
     """The visitors of one cache, or of none. Every second one logs in."""
 
     def __init__(self, stage: Stage, application: Application, recording: Recording, cache: str | None,
-                 program: str | None = None) -> None:
+                 program: str | None = None, rules: str = "") -> None:
         self.stage, self.application, self.recording = stage, application, recording
         self.relay = start_relay(stage)
-        port = start_cache(stage, cache, program, self.relay) if cache else self.relay.server_port
+        port = start_cache(stage, cache, program, self.relay, rules) if cache else self.relay.server_port
         self.site = f"http://{application.host}:{port}"
         self.visitors: list[Visitor] = []
         self.idle_since = time.monotonic()
@@ -141,13 +142,16 @@ class Measure:
         self.stage, self.application, self.caches = stage, application, {None: None} | caches
         application.start(stage)
         self.recording = record_visit(stage, application, start_relay(stage))
+        self.rules: dict[str | None, str] = {
+            cache: write_rules(stage, program, application, self.recording, logs_in=True)
+            for cache, program in caches.items() if program and cache.endswith(WITH_TUNE)}
         self.crowds = self.start_crowds(stage)
         self.counts = {cache: Counts() for cache in self.caches}
         self.visits = {cache: {} for cache in self.caches}
         self.optimum = 0
 
     def start_crowds(self, stage: Stage) -> dict[str | None, Crowd]:
-        return {cache: Crowd(stage, self.application, self.recording, cache, program)
+        return {cache: Crowd(stage, self.application, self.recording, cache, program, self.rules.get(cache, ""))
                 for cache, program in self.caches.items()}
 
     def send_at_once(self) -> None:

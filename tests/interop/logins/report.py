@@ -9,8 +9,8 @@ from story import OUTAGE, Story
 
 MIN_SHARE_OF_OPTIMUM = 0.8
 MAX_COST_AFTER_EXPIRY = 1.1
-STORY_ROW = "{:<18} {:<9} {:>23} {:>31}"
-ROW = "{:<18} {:<9} {:>14} {:>17} {:>20} {:>16} {:>14}"
+STORY_ROW = "{:<18} {:<15} {:>23} {:>31}"
+ROW = "{:<18} {:<15} {:>14} {:>17} {:>20} {:>16} {:>14}"
 
 
 def format_hits(visits):

@@ -4,45 +4,21 @@ They must see what they see without a cache, also if the visit had no login. The
 """
 
 import pathlib
-import subprocess
 
 from application import Application
 from caches import start_cluster, start_relay
 from checks import check_direct_play, check_direct_visitors, compare_visits
 from client import Visit
 from measure import Crowd
-from recording import USER, record_visit
-from stage import TIMEOUT, Stage, claim
+from recording import record_visit
+from stage import Stage, claim
 from story import Story
-from support import free_port, is_listening
-from visitor import Visitor
+from tune_command import write_rules
 
 DEFAULT_NAMES = ["express", "flask", "django", "dokuwiki", "wordpress", "wordpress-plain", "phpmyadmin"]
 VISITORS = 8
 # Without these, a file without rules would pass.
 MUST_GAIN = {"express", "flask", "wordpress-plain"}
-
-
-def tune_site(crowd: Crowd, logs_in: bool) -> pathlib.Path:
-    """Returns the site file."""
-    stage, port = crowd.stage, free_port()
-    origin = f"http://127.0.0.1:{crowd.relay.server_port}"
-    command = [stage.meridian, "tune", origin, "--listen", f"127.0.0.1:{port}"]
-    tune = stage.enter_context(subprocess.Popen(command, cwd=stage.folder, stdin=subprocess.PIPE, text=True))
-    stage.callback(tune.kill)
-    stage.wait_until("tune listens", lambda: is_listening(("127.0.0.1", port)) or tune.poll() is not None, pause=0.1)
-    visitor = Visitor(USER, f"http://{crowd.application.host}:{port}", crowd.application, crowd.recording)
-    visitor.browse(logs_in)
-    check_direct_visitors(visitor.visits)
-    tune.communicate("\n", TIMEOUT)
-    claim("tune succeeds", tune.returncode == 0)
-    file = stage.folder / "site.toml"
-    text = file.read_text()
-    print(text, flush=True)
-    # A short value, such as a language, can be there by chance.
-    values = [cookie.value for cookie in visitor.jar if len(cookie.value) >= 16]
-    claim("the file has no value of a cookie", not any(value in text for value in values))
-    return file
 
 
 def send_visitors(crowd: Crowd) -> dict[str, Visit]:
@@ -51,10 +27,10 @@ def send_visitors(crowd: Crowd) -> dict[str, Visit]:
     return crowd.collect_visits()
 
 
-def restart_cluster(crowd: Crowd, site_file: pathlib.Path | None) -> None:
+def restart_cluster(crowd: Crowd, rules: str) -> None:
     stage = crowd.stage
     stage.stop(stage.meridian)
-    crowd.site = f"http://{crowd.application.host}:{start_cluster(stage, stage.meridian, crowd.relay, site_file)}"
+    crowd.site = f"http://{crowd.application.host}:{start_cluster(stage, stage.meridian, crowd.relay, rules)}"
 
 
 def check_views(who: str, direct: dict[str, Visit], cached: dict[str, Visit]) -> None:
@@ -68,8 +44,9 @@ def check_tuned_site(name: str, stage: Stage, application: Application, direct_s
     direct = send_visitors(crowd)
     check_direct_visitors(direct)
     hits = []
-    for site_file in [None, tune_site(crowd, logs_in)]:
-        restart_cluster(crowd, site_file)
+    for rules in ["", write_rules(stage, stage.meridian, application, crowd.recording, logs_in)]:
+        print(rules, flush=True)
+        restart_cluster(crowd, rules)
         visits = send_visitors(crowd)
         check_views("new visitors", direct, visits)
         hits.append(sum(visit.is_hit for visit in visits.values()))

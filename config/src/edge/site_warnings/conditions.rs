@@ -3,6 +3,7 @@
 use crate::edge::Site;
 use crate::edge::site_warnings::coverage::{covers, excludes_host, excludes_paths};
 use crate::host_pattern::HostPattern;
+use crate::site_rule::value_matcher::ANY_PARAMETER;
 use crate::site_rule::{FieldTest, SiteRule, When};
 use crate::violation::{KeyPath, Violation};
 
@@ -117,6 +118,9 @@ pub(super) fn add_when_warnings(when: &When, at: &KeyPath<'_>, warnings: &mut Ve
     ];
     for (key, tests) in tests {
         for (index, test) in tests.iter().enumerate().filter(|(_, test)| test.name.contains('*')) {
+            if key == "query" && test.name == ANY_PARAMETER {
+                continue;
+            }
             let text = "is read literally: * is no wildcard in this name";
             warnings.push(at.key(key).index(index).key("name").invalid(&test.name, text));
         }
@@ -125,7 +129,9 @@ pub(super) fn add_when_warnings(when: &When, at: &KeyPath<'_>, warnings: &mut Ve
 
 /// Warns about `/api/`, which is a prefix in nginx.
 fn add_directory_warnings(when: &When, at: &KeyPath<'_>, warnings: &mut Vec<Violation>) {
-    if when.path.iter().any(|path| path.wildcard_count() > 0) {
+    // A rule that excludes queries lists exact URLs.
+    let has_exact_urls = when.query.iter().any(|test| test.name == ANY_PARAMETER);
+    if has_exact_urls || when.path.iter().any(|path| path.wildcard_count() > 0) {
         return;
     }
     for (index, path) in when.path.iter().enumerate() {

@@ -1,30 +1,29 @@
-//! Suggests settings that would avoid misses, if the evidence shows that they are safe. An input is
-//! a query parameter, cookie or header; its evidence is the pairs of responses that were equal
-//! although the input differed.
+//! Suggests settings that would avoid misses. An input is a query parameter, cookie or header.
 //!
 //! People paste advice without reading its caveats.
 //!
 //! # Invariants
 //! - A fix is one setting, or one rule of three lines.
+//! - Only the parameters of analytics services are dropped. Equal responses do not show that another
+//!   is unused: `?v=` has no effect until the next release.
 //! - None is about TTLs or cookies. Single responses cannot show whether that is safe, so it is left
 //!   to `meridian tune`.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use meridian_config::load::parse_site_with_warnings;
 use meridian_config::pattern::glob_match;
 use meridian_config::query::Query;
-use meridian_config::tracking::is_tracking_cookie;
 use meridian_control_wire::traffic::{
-    COOKIE, Cause, Detail, EdgeTraffic, Evidence, PARAMETER, UNCHANGED, is_tracking_input,
+    COOKIE, Cause, Detail, EdgeTraffic, PARAMETER, UNCHANGED, is_tracking_input,
 };
 use serde_json::Value;
 
 use crate::traffic::remedy::{Advice, Remedy};
 use crate::traffic::wording::describe_input;
 
-/// Min pairs of equal responses for any advice.
+/// Min unchanged responses for advice on expiry.
 const MIN_PAIRS: u64 = 20;
 
 /// Min percentage of expired responses that were unchanged, for advice on expiry.
@@ -54,23 +53,12 @@ const MIN_MEMORY_GAIN: f64 = 0.005;
 pub(super) struct Advisor<'t> {
     traffic: &'t EdgeTraffic,
     query: Option<Query>,
-    /// For each parameter with evidence: the directory in which it can be ignored, or the reason why
-    /// it cannot.
-    verdicts: BTreeMap<&'t str, Result<&'t str, String>>,
 }
 
 impl<'t> Advisor<'t> {
     pub(super) fn new(traffic: &'t EdgeTraffic) -> Self {
         let query = traffic.query.clone().and_then(|value| serde_json::from_value(value).ok());
-        let compared = traffic.evidence.iter().filter(|one| one.input.starts_with(PARAMETER));
-        let mut verdicts: BTreeMap<_, _> =
-            compared.map(|one| (&*one.input, judge_evidence(one))).collect();
-        // Those of analytics services need no comparisons, so that all `utm_` ones are advised at once.
-        let tracking = list_inputs(traffic).filter(|input| is_tracking_input(input));
-        verdicts.extend(tracking.filter(|input| is_parameter(input)).map(|it| (it, Ok(ROOT))));
-        let mut advisor = Self { traffic, query, verdicts };
-        advisor.reject_differing();
-        advisor
+        Self { traffic, query }
     }
 
     /// Whether each edge that saw a difference for `set` has found that its page always differs.
@@ -80,34 +68,18 @@ impl<'t> Advisor<'t> {
             >= differing.iter().filter(|other| *other == set).count()
     }
 
-    /// If a set of inputs changed a response and all of them would be ignored, rejects them all.
-    /// Small sets go first: an input that is already rejected explains the larger sets that contain
-    /// it.
-    fn reject_differing(&mut self) {
-        let mut sets: Vec<&'t Vec<String>> = self.traffic.differing.iter().collect();
-        sets.sort_by_key(|set| set.len());
-        for same_size in sets.chunk_by(|one, other| one.len() == other.len()) {
-            let is_ignored = |input: &String| {
-                self.is_dropped(input)
-                    || input.strip_prefix(COOKIE).is_some_and(is_tracking_cookie)
-                    || matches!(self.verdicts.get(input.as_str()), Some(Ok(_)))
-            };
-            let is_unsafe = |set: &&Vec<String>| set.len() == 1 || set.iter().all(is_ignored);
-            for set in Vec::from_iter(same_size.iter().copied().filter(is_unsafe)) {
-                let is_unstable = self.is_unstable(set);
-                for input in set.iter().filter(|input| !is_unstable || !is_tracking_input(input)) {
-                    let name = describe_input(input);
-                    let reason = if is_unstable {
-                        format!(
-                            "cannot tell whether {name} matters, as pages differ at every fetch"
-                        )
-                    } else {
-                        format!("responses differed with {name}")
-                    };
-                    self.verdicts.insert(input, Err(reason));
-                }
-            }
+    /// # Errors
+    /// Why the parameter `input` has to stay in the cache key.
+    fn check_parameter(&self, input: &str) -> Result<(), String> {
+        let name = describe_input(input);
+        if !is_tracking_input(input) || !is_parameter(input) {
+            return Err(format!("the application may use {name}"));
         }
+        let mut sets = self.traffic.differing.iter();
+        if sets.any(|set| set.iter().any(|other| other == input) && !self.is_unstable(set)) {
+            return Err(format!("responses differed with {name}"));
+        }
+        Ok(())
     }
 
     /// Whether the site's `query` setting already leaves `input` out of the key.
@@ -126,14 +98,18 @@ impl<'t> Advisor<'t> {
                 self.advise_on_parameters(inputs).unwrap_or_else(Advice::Withheld)
             }
             (Cause::Variant, inputs) if inputs.split(' ').all(|it| it.starts_with(COOKIE)) => {
-                Advice::Tune
+                self.advise_tuning()
             }
             (Cause::NotStored | Cause::Expired, detail) if TUNABLE.contains(&detail) => {
-                Advice::Tune
+                self.advise_tuning()
             }
             (Cause::Expired, UNCHANGED) => self.advise_on_expiry(row),
             _ => advise_on_edges(row, self.traffic),
         }
+    }
+
+    fn advise_tuning(&self) -> Advice {
+        if self.traffic.is_tuned { Advice::None } else { Advice::Tune }
     }
 
     fn advise_on_expiry(&self, row: &Detail) -> Advice {
@@ -153,37 +129,25 @@ impl<'t> Advisor<'t> {
 
     /// The advice for misses that differed in these parameters. It only helps if it covers them all.
     fn advise_on_parameters(&self, inputs: &str) -> Result<Advice, String> {
-        let inputs = inputs.split(' ').filter(|input| !self.is_dropped(input));
-        let scopes: Vec<&str> = inputs.map(|it| self.find_verdict(it)).collect::<Result<_, _>>()?;
-        let scope = scopes.into_iter().max_by_key(|scope| scope.len());
-        let scope = scope.ok_or("the site already ignores these parameters")?;
-        // The last `query` that matches replaces the others, so it has all that can be dropped there.
-        let harmless = self.verdicts.keys().filter(|input| {
-            !self.is_dropped(input)
-                && self.find_verdict(input).is_ok_and(|it| scope.starts_with(it))
-        });
-        let names = format_list(harmless.filter_map(|input| input.strip_prefix(PARAMETER)));
+        let keyed = Vec::from_iter(inputs.split(' ').filter(|input| !self.is_dropped(input)));
+        if keyed.is_empty() {
+            return Err("the site already ignores these parameters".to_owned());
+        }
+        keyed.into_iter().try_for_each(|input| self.check_parameter(input))?;
+        // Those of all rows, so that all `utm_` ones are advised at once.
+        let harmless: BTreeSet<_> = list_inputs(self.traffic)
+            .filter(|input| !self.is_dropped(input) && self.check_parameter(input).is_ok())
+            .collect();
+        let names = format_list(harmless.iter().filter_map(|input| input.strip_prefix(PARAMETER)));
         if self.query != Some(Query::default()) {
             let names = names.trim_matches(['[', ']']);
-            let paths = if scope == ROOT { "" } else { &format!(", only for {scope}*") };
-            let hint = format!("In the site file, add {names} to query.drop{paths}.");
+            let hint = format!("In the site file, add {names} to query.drop.");
             return Ok(Advice::Change { remedy: Remedy::ExtendQuery, toml: None, hint });
         }
         // A plain key at the end of a file would become part of the last rule.
-        let toml = match scope {
-            ROOT => format!("[query]\ndrop = {names}"),
-            _ => format_rule(scope, &format!("query.drop = {names}")),
-        };
-        let hint = "No response differed because of these parameters.".to_owned();
+        let toml = format!("[query]\ndrop = {names}");
+        let hint = "These parameters belong to analytics services.".to_owned();
         Ok(advise_rule(Remedy::DropParameters, toml, hint))
-    }
-
-    fn find_verdict(&self, input: &str) -> Result<&'t str, String> {
-        let verdict = self.verdicts.get(input).ok_or_else(|| describe_shortfall(input, 0))?;
-        if verdict.is_ok() && self.traffic.differing_is_full && !is_tracking_input(input) {
-            return Err("responses depend on too many inputs to compare".to_owned());
-        }
-        verdict.clone()
     }
 }
 
@@ -214,22 +178,6 @@ fn advise_rule(remedy: Remedy, toml: String, hint: String) -> Advice {
 
 fn list_inputs(traffic: &EdgeTraffic) -> impl Iterator<Item = &str> {
     traffic.details.iter().flat_map(|row| row.detail.split(' '))
-}
-
-/// Judges one parameter on its own.
-fn judge_evidence(evidence: &Evidence) -> Result<&str, String> {
-    let input = evidence.input.as_str();
-    if evidence.equal < MIN_PAIRS {
-        return Err(describe_shortfall(input, evidence.equal));
-    }
-    find_scope(&evidence.prefix)
-        .filter(|_| is_parameter(input))
-        .ok_or_else(|| format!("no rule can name {} on these paths", describe_input(input)))
-}
-
-fn describe_shortfall(input: &str, pairs: u64) -> String {
-    let name = describe_input(input);
-    format!("only {pairs} of the {MIN_PAIRS} comparisons needed to rule out an effect of {name}")
 }
 
 /// The directory of `prefix`, unless a pattern cannot name it literally.

@@ -3,19 +3,16 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use meridian_control_wire::traffic::{
-    Detail, EdgeTraffic, Evidence, Minute, TopList, TopRow, Totals,
-};
+use meridian_control_wire::traffic::{Detail, EdgeTraffic, Minute, TopList, TopRow, Totals};
 
 /// The traffic of `edges` as if they were one.
 pub(super) fn add_edges(edges: &[EdgeTraffic]) -> EdgeTraffic {
     let mut all = EdgeTraffic {
         since: edges.iter().map(|edge| edge.since).min().unwrap_or_default(),
         details: add_details(edges),
-        evidence: add_evidence(edges),
         differing: edges.iter().flat_map(|edge| edge.differing.iter().cloned()).collect(),
         unstable: edges.iter().flat_map(|edge| edge.unstable.iter().cloned()).collect(),
-        differing_is_full: edges.iter().any(|edge| edge.differing_is_full),
+        is_tuned: edges.iter().any(|edge| edge.is_tuned),
         uncompressed: edges.iter().map(|edge| edge.uncompressed).sum(),
         query: find_common_query(edges),
         memory_gain: average_memory_gain(edges),
@@ -58,17 +55,6 @@ fn add_details(edges: &[EdgeTraffic]) -> Vec<Detail> {
         let empty = || Detail { requests: 0, ..row.clone() };
         let sum = sums.entry((row.cause, &row.detail)).or_insert_with(empty);
         sum.requests += row.requests;
-        shorten_to_common(&mut sum.prefix, &row.prefix);
-    }
-    sums.into_values().collect()
-}
-
-fn add_evidence(edges: &[EdgeTraffic]) -> Vec<Evidence> {
-    let mut sums = BTreeMap::new();
-    // A row without pairs must not widen the prefix.
-    for row in edges.iter().flat_map(|edge| &edge.evidence).filter(|row| row.equal > 0) {
-        let sum = sums.entry(&row.input).or_insert_with(|| Evidence { equal: 0, ..row.clone() });
-        sum.equal += row.equal;
         shorten_to_common(&mut sum.prefix, &row.prefix);
     }
     sums.into_values().collect()

@@ -5,10 +5,11 @@ use std::path::Path;
 use meridian_config::edge::Site;
 use meridian_config::load::parse_site;
 use meridian_control_wire::traffic::{
-    Cause, Detail, EdgeTraffic, Evidence, Minute, TopList, TopRow, Totals, UNCHANGED, UnstablePage,
+    Cause, Detail, EdgeTraffic, Minute, TopList, TopRow, Totals, UNCHANGED, UnstablePage,
 };
 use serde_json::json;
 
+use crate::traffic::remedy::Remedy;
 use crate::traffic::{CauseRow, Report, merge};
 
 fn add_misses(edge: &mut EdgeTraffic, cause: Cause, detail: &str, requests: u64, prefix: &str) {
@@ -20,17 +21,16 @@ fn add_misses(edge: &mut EdgeTraffic, cause: Cause, detail: &str, requests: u64,
     }
 }
 
-/// An edge with 100 misses for each input, given with its equal pairs and its prefix.
-fn make_edge(inputs: &[(&str, u64, &str)]) -> EdgeTraffic {
+/// An edge with 100 misses for each input.
+fn make_edge(inputs: &[&str]) -> EdgeTraffic {
     let mut edge = EdgeTraffic { query: Some(json!({})), ..EdgeTraffic::default() };
-    for &(input, equal, prefix) in inputs {
+    for input in inputs {
         let cause = match input.as_bytes()[0] {
             b'?' => Cause::Query,
             b's' => Cause::NotStored,
             _ => Cause::Variant,
         };
-        add_misses(&mut edge, cause, input, 100, prefix);
-        edge.evidence.push(Evidence { input: input.to_owned(), equal, prefix: prefix.to_owned() });
+        add_misses(&mut edge, cause, input, 100, "/");
     }
     edge
 }
@@ -68,7 +68,7 @@ fn with_differing(mut edge: EdgeTraffic, sets: &[&str]) -> EdgeTraffic {
 
 #[test]
 fn shares_add_up_and_failed_edges_are_named() {
-    let mut edge = make_edge(&[("?a", 0, "/")]);
+    let mut edge = make_edge(&["?a"]);
     add_misses(&mut edge, Cause::Query, "", 30, "");
     add_misses(&mut edge, Cause::Method, "POST", 50, "/");
     edge.details[1].requests += 5; // counted after the totals were read
@@ -101,37 +101,44 @@ fn adds_top_lists_and_minutes() {
 }
 
 #[test]
-fn advice_needs_a_site_and_twenty_pairs_over_all_edges() {
-    let [nine, ten] = [9, 10].map(|pairs| make_edge(&[("?a", pairs, "/")]));
-    let short = find_row(&[&nine, &ten], "?a");
-    assert!(short.advice.is_none() && short.hint.unwrap().contains("only 19 of"));
-    assert!(find_row(&[&ten, &ten], "?a").advice.is_some());
-    let all_sites = merge(vec![(String::new(), Ok(make_edge(&[("?a", 20, "/")])))], None);
-    assert_eq!(all_sites.causes[0].advice, None);
+fn advice_needs_a_site() {
+    let edge = make_edge(&["?fbclid"]);
+    assert!(find_advice(&edge, "?fbclid").is_some());
+    assert_eq!(merge(vec![(String::new(), Ok(edge))], None).causes[0].advice, None);
 }
 
 #[test]
 fn a_difference_at_any_edge_withholds_advice() {
-    let edge = make_edge(&[("?a", 500, "/")]);
-    let row = find_row(&[&edge, &with_differing(make_edge(&[]), &["?a"])], "?a");
-    assert!(row.advice.is_none() && row.hint.unwrap().contains("responses differed"));
-    let full = EdgeTraffic { differing_is_full: true, ..EdgeTraffic::default() };
-    assert_eq!(find_row(&[&edge, &full], "?a").advice, None);
-    assert!(find_row(&[&edge, &with_differing(make_edge(&[]), &["?b"])], "?a").advice.is_some());
+    let edge = make_edge(&["?fbclid"]);
+    for (set, is_advised) in [("?fbclid", false), ("?fbclid cookie:_ga", false), ("?gclid", true)] {
+        let row = find_row(&[&edge, &with_differing(make_edge(&[]), &[set])], "?fbclid");
+        assert_eq!(row.advice.is_some(), is_advised, "{set}");
+        assert_eq!(row.hint.unwrap().contains("responses differed"), !is_advised, "{set}");
+    }
 }
 
 #[test]
-fn tracking_parameters_are_advised_together_and_without_comparisons() {
-    let edge = make_edge(&[("?utm_campaign", 0, "/"), ("?utm_source", 3, "/"), ("?id", 3, "/")]);
+fn only_tracking_parameters_are_dropped_and_all_at_once() {
+    let edge = make_edge(&["?utm_campaign", "?utm_source", "?v", "?since ?utm_source"]);
     let want = "[query]\ndrop = [\"utm_campaign\", \"utm_source\"]";
     assert_eq!(find_advice(&edge, "?utm_campaign").unwrap(), want);
-    assert_eq!(find_advice(&edge, "?id"), None);
+    for inputs in ["?v", "?since ?utm_source"] {
+        assert_eq!(find_row(&[&edge], inputs).remedy, None, "{inputs}");
+    }
+}
+
+#[test]
+fn a_tuned_site_is_not_sent_to_tune() {
+    let mut edge = make_edge(&[]);
+    add_misses(&mut edge, Cause::NotStored, "no-lifetime", 5, "/");
+    assert_eq!(find_row(&[&edge], "no-lifetime").remedy, Some(Remedy::Tune));
+    edge.is_tuned = true;
+    assert_eq!(find_row(&[&edge], "no-lifetime").remedy, None);
 }
 
 #[test]
 fn an_unstable_page_blames_no_input_and_hides_no_real_difference() {
-    let inputs = [("?lang", 0, "/"), ("?fbclid", 0, "/"), ("cookie:_ga", 0, "/")];
-    let stable = with_differing(make_edge(&inputs), &["?lang", "?fbclid", "cookie:_ga"]);
+    let stable = with_differing(make_edge(&["?fbclid"]), &["?fbclid"]);
     let to_page = |inputs: &Vec<String>| UnstablePage {
         inputs: inputs.clone(),
         path: "/".to_owned(),
@@ -139,41 +146,17 @@ fn an_unstable_page_blames_no_input_and_hides_no_real_difference() {
     };
     let unstable = stable.differing.iter().map(to_page).collect();
     let edge = EdgeTraffic { unstable, ..stable.clone() };
-    let row = find_row(&[&edge], "?lang");
-    assert!(row.advice.is_none() && row.hint.unwrap().contains("cannot tell"));
     assert_eq!(find_advice(&edge, "?fbclid").unwrap(), "[query]\ndrop = [\"fbclid\"]");
-    for input in ["?lang", "?fbclid"] {
-        let row = find_row(&[&edge, &stable], input);
-        assert!(row.advice.is_none() && row.hint.unwrap().contains("responses differed"));
-    }
-}
-
-#[test]
-fn never_ignores_all_inputs_of_a_differing_set() {
-    let edge = make_edge(&[("?a", 20, "/"), ("?b", 20, "/"), ("cookie:_ga", 20, "/")]);
-    let cases: [(&[&str], Option<&[&str]>); 5] = [
-        (&["?a ?id"], Some(&["a", "b"])),
-        (&["?a ?b"], None),
-        (&["?a cookie:_ga"], None),
-        (&["?b cookie:_ga"], Some(&["a"])),
-        (&["?a ?b", "?b"], Some(&["a"])),
-    ];
-    for (sets, want) in cases {
-        let advice = find_advice(&with_differing(edge.clone(), sets), "?a");
-        let dropped = advice.map(|advice| parse_advice(&advice).query.drop.join(" "));
-        assert_eq!(dropped, want.map(|names| names.join(" ")), "{sets:?}");
-    }
-    let mut edge = with_differing(edge, &["?a ?id"]);
-    edge.query = Some(json!({"drop": ["i*"]}));
-    assert_eq!(find_advice(&edge, "?a"), None);
+    let row = find_row(&[&edge, &stable], "?fbclid");
+    assert!(row.advice.is_none() && row.hint.unwrap().contains("responses differed"));
 }
 
 #[test]
 fn never_advises_on_wildcards_cookies_headers_or_what_the_origin_forbids() {
-    let inputs = "?* ?a* ?a|b ?é cookie:* cookie:_ga cookie:DokuWiki cookie:theme header:cookie \
+    let inputs = "?* ?utm_* ?utm_a|b ?utm_é cookie:* cookie:_ga cookie:DokuWiki cookie:theme header:cookie \
                   header:x-device set-cookie:lang";
     for input in inputs.split(' ') {
-        assert_eq!(find_advice(&make_edge(&[(input, 500, "/")]), input), None, "{input}");
+        assert_eq!(find_advice(&make_edge(&[input]), input), None, "{input}");
     }
     let reasons = "no-store private no-cache max-age-0 no-validator cookie vary-cookie credentials no-ttl no-lifetime";
     for reason in reasons.split(' ') {
@@ -192,31 +175,27 @@ fn never_advises_on_wildcards_cookies_headers_or_what_the_origin_forbids() {
 
 #[test]
 fn query_advice_keeps_the_current_setting() {
-    let mut edge = make_edge(&[("?a", 20, "/x"), ("?b", 20, "/"), ("?utm_id", 20, "/")]);
-    edge.query = Some(json!({"keep": ["a", "b", "id"], "drop": ["utm_*"], "sort": true}));
-    let row = find_row(&[&edge], "?a");
-    assert!(row.advice.is_none() && row.hint.unwrap().ends_with(r#"add "a", "b" to query.drop."#));
+    let mut edge = make_edge(&["?fbclid", "?gclid", "?utm_id"]);
+    edge.query = Some(json!({"drop": ["utm_*"], "sort": true}));
+    let row = find_row(&[&edge], "?fbclid");
+    let want = r#"add "fbclid", "gclid" to query.drop."#;
+    assert!(row.advice.is_none() && row.hint.unwrap().ends_with(want));
     assert_eq!(find_row(&[&edge], "?utm_id").remedy, None);
 
-    let plain = make_edge(&[("?a", 20, "/")]);
-    let row = find_row(&[&plain, &EdgeTraffic { query: None, ..plain.clone() }], "?a");
+    let plain = make_edge(&["?fbclid"]);
+    let row = find_row(&[&plain, &EdgeTraffic { query: None, ..plain.clone() }], "?fbclid");
     assert!(row.advice.is_none() && row.hint.unwrap().contains("to query.drop"));
 }
 
 #[test]
-fn each_parameter_is_dropped_only_where_it_was_compared() {
-    let edge = make_edge(&[("?a", 20, "/"), ("?page", 20, "/blog/po")]);
-    assert_eq!(find_advice(&edge, "?a").unwrap(), "[query]\ndrop = [\"a\"]");
-    let want = "[[rule]]\nwhen.path = [\"/blog/*\"]\nquery.drop = [\"a\", \"page\"]";
-    assert_eq!(find_advice(&edge, "?page").as_deref(), Some(want));
-}
-
-#[test]
 fn a_scope_is_matched_literally() {
-    let advise = |prefix| find_advice(&make_edge(&[("?a\"b", 20, prefix)]), "?a\"b");
+    let advise = |prefix| {
+        let mut edge = make_edge(&[]);
+        add_misses(&mut edge, Cause::Expired, UNCHANGED, 100, prefix);
+        find_advice(&edge, UNCHANGED)
+    };
     let rule = parse_advice(&advise("/x\"]/y").unwrap()).rule.pop().unwrap();
     assert_eq!(rule.when.path[0].as_str(), "/x\"]/*");
-    assert_eq!(rule.query.unwrap().drop, ["a\"b"]);
     for prefix in ["/*/y", "/x#/y", "/{a,b}/y", "/x\n/y", "/\u{202e}/y"] {
         assert_eq!(advise(prefix), None, "{prefix:?}");
     }
@@ -245,12 +224,12 @@ fn weights_the_gain_from_more_memory_by_requests() {
 
 #[test]
 fn ordinary_misses_have_a_next_step() {
-    let mut edge = make_edge(&[("header:accept-language", 0, "/"), ("?fbclid", 0, "/")]);
+    let mut edge = make_edge(&["header:accept-language", "?fbclid"]);
     add_misses(&mut edge, Cause::NotStored, "status", 5, "/");
     for (detail, want) in [
         ("status", "is normal"),
         ("header:accept-language", "site.languages"),
-        ("?fbclid", "No response"),
+        ("?fbclid", "analytics services"),
     ] {
         let hint = find_row(&[&edge], detail).hint.unwrap();
         assert!(hint.contains(want), "{hint}");

@@ -122,6 +122,7 @@ pub fn explain_reason(reason: &str) -> String {
         "max-body" => "it is larger than cache.max_body",
         "no-room" => "there was no memory for it (cache.in_flight, memory.limit)",
         "vary-by-edge" => "it varies by a header that only the edge sets",
+        "script" => "a script has requested it, and it is HTML without a stated TTL",
         "server-error" => "it is a server error",
         "coding" => "other clients may not accept its encoding",
         "incomplete" => "its body was cut off",
@@ -144,6 +145,9 @@ pub(super) fn find_note(row: &Detail, cookies: &BTreeMap<String, u64>) -> Option
         (Cause::NotStored, "authorization" | "forward-auth") => {
             "Such responses are shared only with store_with_cookies = true. \
              First read meridian help site.store_with_cookies."
+        }
+        (Cause::NotStored, "script") => {
+            "It may be a part of a page. To cache it, let the application send a TTL and Vary."
         }
         (Cause::NotStored, "status") => "This is normal for temporary redirects and for errors.",
         (Cause::NotStored, "identity-header" | "event-stream") => {

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use crate::cli::traffic::TrafficSource;
 use crate::commands::traffic::edges::{Deployment, fetch_report, find_deployment, warn_of_edges};
 use crate::commands::traffic::steps::{format_steps, format_tune};
-use crate::commands::traffic::text::{ReportText, format_unstable};
+use crate::commands::traffic::text::ReportText;
 use crate::commands::up::outage::confirm_outage;
 use crate::discovery::Search;
 use crate::error::CommandError;
@@ -67,7 +67,7 @@ pub(super) async fn print_misses(args: &TrafficSource, details: bool) -> Result<
             text.add_verbatim(&format!("For rules about TTLs and cookies, run: {command}"));
         }
     }
-    add_remarks(&mut text, &report, details);
+    add_remarks(&mut text, &report);
     write_result(&report, Format::from_flag(args.target.json), |_| text.finish())
 }
 
@@ -161,13 +161,9 @@ fn add_causes(text: &mut ReportText, report: &Report, groups: &[CauseGroup<'_>],
     text.end_paragraph();
 }
 
-fn add_remarks(text: &mut ReportText, report: &Report, details: bool) {
+fn add_remarks(text: &mut ReportText, report: &Report) {
     if report.errors > 0 {
         text.add_prose(&format!("{} had a 5xx status.", format_count(report.errors, "response")));
-    }
-    if let Some(UnstablePage { path, difference, .. }) = report.unstable.first().filter(|_| details)
-    {
-        text.add_verbatim(&format_unstable(path, difference));
     }
     if report.uncompressed > 0 {
         let count = format_count(report.uncompressed, "large text response");
@@ -177,7 +173,7 @@ fn add_remarks(text: &mut ReportText, report: &Report, details: bool) {
 
 #[cfg(test)]
 mod tests {
-    use meridian_control_wire::traffic::{Cause, Detail, EdgeTraffic, Evidence, Totals};
+    use meridian_control_wire::traffic::{Cause, Detail, EdgeTraffic, Totals};
     use meridian_report::traffic::merge;
 
     use super::*;
@@ -215,19 +211,16 @@ mod tests {
             requests: 20,
             prefix: "/\u{202e}".to_owned(),
         };
-        let evidence =
-            |input: &str| Evidence { input: input.to_owned(), equal: 20, prefix: "/".to_owned() };
         let causes = [(Cause::Query, 60)].into();
         let traffic = EdgeTraffic {
             totals: Totals { requests: 100, hits: 40, causes, ..Totals::default() },
-            details: ["?a", "?b", "?\u{1b}[2J"].map(detail).into(),
-            evidence: ["?a", "?b", "?\u{1b}[2J"].map(evidence).into(),
+            details: ["?fbclid", "?gclid", "?\u{1b}[2J"].map(detail).into(),
             query: Some(serde_json::json!({})),
             ..EdgeTraffic::default()
         };
         let text = format_report(&merge(vec![("fra-1".to_owned(), Ok(traffic))], Some("shop")));
         assert!(text.starts_with("40 % of 100 requests"), "{text}");
-        assert_eq!(text.matches("drop = [\"a\", \"b\"]").count(), 1, "{text}");
+        assert_eq!(text.matches("drop = [\"fbclid\", \"gclid\"]").count(), 1, "{text}");
         assert!(!text.contains(['\u{1b}', '\u{202e}']) && text.contains(r"\u001b[2J"), "{text:?}");
     }
 }

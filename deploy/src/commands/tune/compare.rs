@@ -5,20 +5,21 @@
 //! - A folder whose files are refused to guests gets as few requests as from an edge's guest checks.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::Duration;
 
-use http::header::{self, ACCEPT, CONTENT_TYPE, ETAG};
-use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use http::header::{self, ACCEPT, CONTENT_TYPE, ETAG, LAST_MODIFIED};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use indicatif::ProgressBar;
-use meridian_control_client::client::ApiClient;
+use meridian_config::preset::is_health_check;
 use meridian_control_node::sys;
 use meridian_edge::GuestChecks;
 use meridian_edge::recording::Exchange;
 use meridian_edge_base::message::secret_parameters::has_secret_parameter;
 use meridian_edge_semantics::cache_control::CacheControl;
 use meridian_edge_semantics::content_kind::ContentKind;
+use meridian_edge_semantics::script_request::is_from_script;
 
-use crate::commands::site::test::edge::TestEdge;
 use crate::commands::tune::guest::Guest;
 use crate::commands::tune::names::{find_code_extension, has_token, strip_query};
 use crate::numbers::format_count;
@@ -42,6 +43,8 @@ pub(super) enum Finding {
     Personal,
     /// A guest got a redirect or an error.
     Refused,
+    /// A guest at this machine got it, and one at another address did not.
+    Restricted,
     /// Two guests, who differ in what the cache key lacks, got different bodies.
     Unstable,
     /// The URL of a page also returns another format, without `Vary: Accept`.
@@ -87,6 +90,9 @@ pub(super) struct Caching {
     pub(super) has_no_cache: bool,
     pub(super) max_age: Option<Duration>,
     pub(super) has_expires: bool,
+    pub(super) has_pragma: bool,
+    /// `ETag` if it has one, or else `Last-Modified`.
+    pub(super) validator: Option<HeaderName>,
     pub(super) varies_by_cookie: bool,
     pub(super) sets_cookie: bool,
 }
@@ -99,9 +105,16 @@ impl Caching {
             has_no_cache: directives.no_cache.is_unqualified(),
             max_age: directives.s_maxage.or(directives.max_age),
             has_expires: headers.contains_key(header::EXPIRES),
+            has_pragma: headers.contains_key(header::PRAGMA),
+            validator: [ETAG, LAST_MODIFIED].into_iter().find(|name| headers.contains_key(name)),
             varies_by_cookie: varies_by(headers, "cookie"),
             sets_cookie: headers.contains_key(header::SET_COOKIE),
         }
+    }
+
+    /// Whether the origin wants to see each request.
+    pub(super) fn forbids_reuse(&self) -> bool {
+        self.has_no_cache || self.has_pragma || self.max_age == Some(Duration::ZERO)
     }
 
     /// Whether a `default_ttl` is all that the response lacks to be cached.
@@ -124,7 +137,7 @@ pub(super) fn find_kind(exchange: &Exchange) -> ContentKind {
     if kind != ContentKind::Page {
         return kind;
     }
-    if request.get("sec-fetch-dest").is_some_and(|destination| destination == "empty") {
+    if is_from_script(&request) {
         return ContentKind::Other;
     }
     // A 304 has no type, so the request has to show it.
@@ -152,12 +165,14 @@ pub(super) fn is_comparable(exchange: &Exchange) -> bool {
     match find_kind(exchange) {
         ContentKind::Other => false,
         // The link in an e-mail may log its reader in. In the URL of an asset, it is a version.
-        ContentKind::Page => !has_token(&exchange.target),
+        ContentKind::Page => {
+            !has_token(&exchange.target) && !is_health_check(strip_query(&exchange.target))
+        }
         _ => true,
     }
 }
 
-pub(super) async fn compare_visit(edge: &TestEdge, mut visit: Vec<Exchange>) -> Evidence {
+pub(super) async fn compare_visit(edge: SocketAddr, mut visit: Vec<Exchange>) -> Evidence {
     let mut by_target: BTreeMap<Box<str>, Vec<&mut Exchange>> = BTreeMap::new();
     for exchange in visit.iter_mut().filter(|exchange| is_comparable(exchange)) {
         if by_target.len() < MAX_URLS || by_target.contains_key(&exchange.target) {
@@ -170,7 +185,6 @@ pub(super) async fn compare_visit(edge: &TestEdge, mut visit: Vec<Exchange>) -> 
 
     print_notice(&format!("Requesting {} as a guest.", format_count(urls.len() as u64, "URL")));
     let bar = ProgressBar::new(urls.len() as u64);
-    let client = ApiClient::plain(&edge.address.to_string());
     let limits = GuestChecks::default();
     let mut resources = BTreeMap::new();
     for (target, mut exchanges) in urls {
@@ -183,7 +197,7 @@ pub(super) async fn compare_visit(edge: &TestEdge, mut visit: Vec<Exchange>) -> 
             continue;
         };
         let Some(turn) = folder.wait_for_turn().await else { continue };
-        let Some(resource) = compare_url(&client, kind, &mut exchanges).await else { continue };
+        let Some(resource) = compare_url(edge, kind, &mut exchanges).await else { continue };
         match resource.finding {
             Finding::Same => turn.record_success(),
             // Most pages greet their users, and are still public.
@@ -199,18 +213,26 @@ pub(super) async fn compare_visit(edge: &TestEdge, mut visit: Vec<Exchange>) -> 
 
 /// Compares the `exchanges` of one URL with guests. `None`: a guest got no usable response.
 async fn compare_url(
-    client: &ApiClient,
+    edge: SocketAddr,
     kind: ContentKind,
     exchanges: &mut [&mut Exchange],
 ) -> Option<Resource> {
-    let mut guest = Guest::new(client, exchanges.first()?);
+    let mut guest = Guest::new(edge, exchanges.first()?);
     let first = guest.fetch().await?;
     let mut resource = Resource::new(kind, Finding::Refused, &first.headers, first.body_hash);
     if first.status != StatusCode::OK {
         return Some(resource);
     }
+    guest.is_stranger = true;
+    let with_same_browser = guest.clone();
     guest.change_browser(|name| !varies_by(&first.headers, name.as_str()));
     let second = guest.fetch().await?;
+    // A phone, or another language, may get a redirect at any address.
+    if second.status != StatusCode::OK && with_same_browser.fetch().await?.status != StatusCode::OK
+    {
+        resource.finding = Finding::Restricted;
+        return Some(resource);
+    }
     resource.finding = Finding::Same;
     if second.status != first.status || second.body_hash != first.body_hash {
         resource.finding = Finding::Unstable;

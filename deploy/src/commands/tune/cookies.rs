@@ -25,7 +25,7 @@ pub(super) struct ScriptCookie {
 }
 
 /// The cookies and credential headers of a request, each with the hash of its value.
-type Credentials = BTreeMap<String, Vec<u8>>;
+pub(super) type Credentials = BTreeMap<String, Vec<u8>>;
 
 /// A page that the visitor has requested.
 struct PageView<'e> {
@@ -41,7 +41,7 @@ pub(super) fn list_cookie_names(exchange: &Exchange) -> Vec<String> {
     names.map(str::to_owned).collect()
 }
 
-fn collect_credentials(exchange: &Exchange) -> Credentials {
+pub(super) fn collect_credentials(exchange: &Exchange) -> Credentials {
     let headers = exchange.request_headers();
     let mut credentials = Credentials::new();
     for cookie in list_cookies(&headers) {

@@ -1,15 +1,16 @@
-//! Replays a visit against a site file, to find the rules that gain hits. The visit is also the
+//! Replays a visit against a site file, to find the rules that spare the origin. The visit is also the
 //! evidence for those rules, so the result is an estimate, and no proof.
 
 use std::collections::HashSet;
 use std::path::Path;
 use std::time::Duration;
 
+use http::header::COOKIE;
 use meridian_config::load::parse_site;
 use meridian_config::units::HumanDuration;
 use meridian_edge::recording::{Exchange, replay_visit};
 
-use crate::commands::tune::compare::Evidence;
+use crate::commands::tune::compare::{Evidence, Finding, is_comparable};
 use crate::commands::tune::cookies::ScriptCookie;
 use crate::commands::tune::file::{format_origin, format_site};
 use crate::commands::tune::rules::Plan;
@@ -23,12 +24,13 @@ pub(super) struct Estimator<'e> {
     server: &'e WebServer,
     pub(super) evidence: &'e Evidence,
     pub(super) gap: Duration,
-    /// Whether each request of the visit is a hit without any rule.
-    pub(super) default_hits: Vec<bool>,
+    /// The origin requests for each request of the visit, without any rule.
+    pub(super) default_costs: Vec<u8>,
 }
 
-pub(super) fn count_hits(hits: &[bool]) -> usize {
-    hits.iter().filter(|is_hit| **is_hit).count()
+/// The requests of a visit, less those that the origin gets for it. Guest checks can make it negative.
+pub(super) fn count_spared(costs: &[u8]) -> i64 {
+    costs.iter().map(|cost| 1 - i64::from(*cost)).sum()
 }
 
 impl<'e> Estimator<'e> {
@@ -38,31 +40,35 @@ impl<'e> Estimator<'e> {
         evidence: &'e Evidence,
     ) -> Result<Self, CommandError> {
         let gap = MAX_GAP.min(ttl.get() / 2);
-        let mut estimator = Self { server, evidence, gap, default_hits: Vec::new() };
-        estimator.default_hits = estimator.replay_file(&format_origin(server), gap)?;
+        let mut estimator = Self { server, evidence, gap, default_costs: Vec::new() };
+        estimator.default_costs = estimator.replay_file(&format_origin(server), gap)?;
         Ok(estimator)
     }
 
-    /// Whether each request of the visit is a hit for the next visitor.
-    pub(super) fn find_hits(&self, plan: &Plan<'_>) -> Result<Vec<bool>, CommandError> {
+    /// The origin requests for each request of the next visitor.
+    pub(super) fn find_costs(&self, plan: &Plan<'_>) -> Result<Vec<u8>, CommandError> {
         self.replay_file(&format_site(self.server, plan), self.gap)
     }
 
-    /// The hits without any rule if visitors come so often that short and guessed TTLs suffice.
-    pub(super) fn count_busy_hits(&self) -> Result<usize, CommandError> {
-        Ok(count_hits(&self.replay_file(&format_origin(self.server), self.gap / 10)?))
+    /// The result without any rule if visitors come so often that short and guessed TTLs suffice.
+    pub(super) fn count_spared_if_busy(&self) -> Result<i64, CommandError> {
+        Ok(count_spared(&self.replay_file(&format_origin(self.server), self.gap / 10)?))
     }
 
-    fn replay_file(&self, text: &str, gap: Duration) -> Result<Vec<bool>, CommandError> {
+    fn replay_file(&self, text: &str, gap: Duration) -> Result<Vec<u8>, CommandError> {
         let Evidence { visit, resources } = self.evidence;
         let site = parse_site(text, Path::new("the new site file"))?.site;
-        let mut hits = replay_visit(&site, visit, gap);
-        // The simulation takes for granted that an asset passes its guest check.
-        for (is_hit, exchange) in hits.iter_mut().zip(visit) {
-            let asset = resources.get(&exchange.target).filter(|it| it.kind.is_static_asset());
-            *is_hit &= asset.is_none_or(|asset| asset.matches(exchange));
+        let mut costs = replay_visit(&site, visit, gap);
+        // The simulation takes for granted that a guest check passes. One that fails is repeated.
+        for (cost, exchange) in costs.iter_mut().zip(visit).filter(|(cost, _)| **cost == 0) {
+            let resource = resources.get(&exchange.target).filter(|_| is_comparable(exchange));
+            let Some(resource) = resource.filter(|it| !it.matches(exchange)) else { continue };
+            if resource.kind.is_static_asset() || resource.finding == Finding::Refused {
+                let has_cookies = exchange.request_headers().contains_key(COOKIE);
+                *cost = 1 + u8::from(has_cookies && resource.finding != Finding::Skipped);
+            }
         }
-        Ok(hits)
+        Ok(costs)
     }
 
     /// The `cookies` that are worth hiding. A page is cached only if all of its cookies are hidden,
@@ -76,11 +82,11 @@ impl<'e> Estimator<'e> {
             return Ok(cookies);
         }
         let mut best = Plan { hidden_cookies: cookies.clone(), ..plan.clone() };
-        let max_hits = count_hits(&self.find_hits(&best)?);
+        let max_spared = count_spared(&self.find_costs(&best)?);
         for cookie in cookies {
             let mut without = best.clone();
             without.hidden_cookies.retain(|other| other.name != cookie.name);
-            if count_hits(&self.find_hits(&without)?) >= max_hits {
+            if count_spared(&self.find_costs(&without)?) >= max_spared {
                 best = without;
             }
         }
@@ -88,15 +94,15 @@ impl<'e> Estimator<'e> {
     }
 
     /// The requests that are hits only with the rules.
-    pub(super) fn list_gains(&self, hits: &[bool]) -> Vec<&'e Exchange> {
-        let requests = self.evidence.visit.iter().zip(hits.iter().zip(&self.default_hits));
-        let gains = requests.filter(|(_, (is_hit, was_hit))| **is_hit && !**was_hit);
+    pub(super) fn list_gains(&self, costs: &[u8]) -> Vec<&'e Exchange> {
+        let requests = self.evidence.visit.iter().zip(costs.iter().zip(&self.default_costs));
+        let gains = requests.filter(|(_, (cost, old_cost))| **cost == 0 && **old_cost > 0);
         gains.map(|(exchange, _)| exchange).collect()
     }
 
     /// Removes the patterns and rules that gain no hit.
     pub(super) fn remove_useless(&self, plan: &mut Plan<'_>) -> Result<(), CommandError> {
-        let gains = self.list_gains(&self.find_hits(plan)?);
+        let gains = self.list_gains(&self.find_costs(plan)?);
         let gains: HashSet<&str> = gains.into_iter().map(|exchange| &*exchange.target).collect();
         for rule in &mut plan.rules {
             rule.patterns.retain(|_, targets| targets.iter().any(|target| gains.contains(target)));

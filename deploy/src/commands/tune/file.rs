@@ -1,8 +1,9 @@
 //! Formats the site file.
 
+use meridian_config::preset::HEALTH_CHECKS;
 use meridian_config::units::HumanDuration;
 
-use crate::commands::tune::rules::{Plan, Remedy, Rule, WHOLE_SITE, count_ttl_digits};
+use crate::commands::tune::rules::{Plan, Remedy, Rule, count_ttl_digits};
 use crate::commands::up::web_server::WebServer;
 use crate::numbers::format_count;
 
@@ -10,8 +11,11 @@ const ONLY_READS: &str = r#"when.method = ["GET", "HEAD"]"#;
 /// A guest's redirect to the login, or the page for a missing script, must not get the TTL.
 const ONLY_ASSETS: &str = "when.status = [\"200\"]\nwhen.kind = [\"asset\"]";
 
+const MEDIA_TYPES: &str = "^(image|audio|video)/";
+
 const LAST_RESORT: &str = r#"
-# Public pages and assets stay available for a day if the application is down.
+# What a guest has requested stays available for a day if the application is down,
+# unless it is private or sets a cookie.
 [[rule]]
 name = "outage"
 when.kind = ["page", "asset"]
@@ -42,7 +46,16 @@ pub(super) fn format_site(server: &WebServer, plan: &Plan<'_>) -> String {
         text.push_str(&format!("\n# {}\n[[rule]]\n", describe_evidence(rule)));
         text.extend(list_lines(rule, plan.ttl).into_iter().map(|line| line + "\n"));
     }
-    text + LAST_RESORT
+    if let Some(restricted) = &plan.restricted {
+        text.push_str(LAST_RESORT);
+        if !restricted.is_empty() {
+            let patterns = format_list(restricted.iter().map(String::as_str));
+            text.push_str(&format!(
+                "unless.path = {patterns}  # refused to a guest at another address\n"
+            ));
+        }
+    }
+    text + "\n" + HEALTH_CHECKS
 }
 
 pub(super) fn describe_evidence(rule: &Rule<'_>) -> String {
@@ -56,8 +69,11 @@ pub(super) fn describe_evidence(rule: &Rule<'_>) -> String {
             format!("Scripts, styles and fonts were the same for everyone ({files}).")
         }
         Remedy::MediaTtl => format!("Images and media were the same for everyone ({files})."),
+        Remedy::MediaWithEtagTtl | Remedy::MediaWithDateTtl => {
+            format!("Images and media that were revalidated were the same for everyone ({files}).")
+        }
         Remedy::PageTtl => format!(
-            "Pages without a TTL were the same for all guests ({}).",
+            "These pages were the same for two different guests ({}).",
             format_count(count, "page")
         ),
     }
@@ -68,39 +84,49 @@ fn list_lines(rule: &Rule<'_>, ttl: HumanDuration) -> Vec<String> {
         Remedy::NoCookies => "code-without-cookies",
         Remedy::CodeTtl => "code",
         Remedy::MediaTtl => "images",
+        Remedy::MediaWithEtagTtl => "images-with-etag",
+        Remedy::MediaWithDateTtl => "images-with-date",
         Remedy::PageTtl => "pages",
     };
-    let mut lines = vec![format!("name = \"{name}\"")];
-    if !rule.patterns.contains_key(WHOLE_SITE) {
-        lines
-            .push(format!("when.path = {}", format_list(rule.patterns.keys().map(String::as_str))));
-    }
+    let patterns = format_list(rule.patterns.keys().map(String::as_str));
+    let mut lines = vec![format!("name = \"{name}\"\nwhen.path = {patterns}")];
     match rule.remedy {
         // Without its cookie, the request may start a session, which would replace the user's.
         Remedy::NoCookies => lines
             .push(format!("{ONLY_READS}\nrequest_remove = [\"Cookie\"]\nset_cookie = \"strip\"")),
-        Remedy::CodeTtl => lines.extend(list_ttl_lines(rule, "script|css|font", ttl)),
-        Remedy::MediaTtl => lines.extend(list_ttl_lines(rule, "^(image|audio|video)/", ttl)),
-        // A script may get JSON, or only a part of the page, at the same URL.
+        Remedy::CodeTtl
+        | Remedy::MediaTtl
+        | Remedy::MediaWithEtagTtl
+        | Remedy::MediaWithDateTtl => lines.extend(list_ttl_lines(rule, ttl)),
         Remedy::PageTtl => lines.push(format!(
-            "when.status = [\"200\"]\nwhen.kind = [\"page\"]\n\
-             unless.header = [{{ name = \"Sec-Fetch-Dest\", equals = \"empty\" }}]\n\
+            "when.query = [{{ name = \"*\", present = false }}]  # a query may select any other page\n\
+             when.status = [\"200\"]\nwhen.kind = [\"page\"]\n\
              default_ttl = \"{ttl}\"  # visitors with cookies never get these copies"
         )),
     }
     lines
 }
 
-/// `types` is a regular expression for `Content-Type`.
-fn list_ttl_lines(rule: &Rule<'_>, types: &str, ttl: HumanDuration) -> Vec<String> {
+fn list_ttl_lines(rule: &Rule<'_>, ttl: HumanDuration) -> Vec<String> {
+    let types = if rule.remedy == Remedy::CodeTtl { "script|css|font" } else { MEDIA_TYPES };
     let mut tests = vec![format!("{{ name = \"Content-Type\", regex = \"{types}\" }}")];
+    let mut forbidding = "private|no-store";
+    match rule.remedy {
+        Remedy::MediaTtl => {
+            tests.push(r#"{ name = "Pragma", present = false }"#.to_owned());
+            forbidding = "private|no-store|no-cache|max-?age=0";
+        }
+        Remedy::MediaWithEtagTtl => tests.push(r#"{ name = "ETag" }"#.to_owned()),
+        Remedy::MediaWithDateTtl => tests.push(r#"{ name = "Last-Modified" }"#.to_owned()),
+        Remedy::NoCookies | Remedy::CodeTtl | Remedy::PageTtl => {}
+    }
     if rule.overrides_no_cache {
         // The override would also lift a `private` in these headers.
         let targeted = ["CDN-Cache-Control", "Surrogate-Control"];
         tests.extend(targeted.map(|name| format!("{{ name = \"{name}\", present = false }}")));
     }
     let further_digits = count_ttl_digits(ttl.get()).saturating_sub(1);
-    let excluded = format!("private|no-store|max-?age=[1-9][0-9]{{{further_digits}}}");
+    let excluded = format!("{forbidding}|max-?age=[1-9][0-9]{{{further_digits}}}");
     let long = 10_u64.pow(further_digits);
     let mut lines = vec![
         ONLY_ASSETS.to_owned(),

@@ -4,11 +4,14 @@ use std::collections::HashSet;
 
 use meridian_edge::recording::{Exchange, hash_credential};
 use meridian_edge_base::message::cookies::list_cookies;
+use percent_encoding::percent_decode_str;
 
 const CODE_EXTENSIONS: [&str; 8] = ["css", "eot", "js", "mjs", "otf", "ttf", "woff", "woff2"];
 const MAX_NAME: usize = 24;
 /// Max length of a name with digits, such as `v2` or `i18n`.
 const MAX_NUMBERED_NAME: usize = 4;
+/// Max digits at the end of a word in the path of a page, unless they are a year. A PIN has more.
+const MAX_DIGITS: usize = 3;
 /// From this length, a run of letters and digits counts as a token.
 const MIN_TOKEN: usize = 12;
 
@@ -39,6 +42,16 @@ pub(super) fn filter_cookie_name(name: &[u8]) -> Option<&str> {
         .then_some(text)
 }
 
+/// Whether `word` is like `About`, `page2` or `2024`.
+fn is_plain_word(word: &str) -> bool {
+    let letters = word.trim_end_matches(|character: char| character.is_ascii_digit());
+    let is_year = word.len() == 4 && (word.starts_with("19") || word.starts_with("20"));
+    (word.len() - letters.len() <= MAX_DIGITS || is_year)
+        && letters.chars().count() <= MAX_NAME
+        && letters.chars().all(char::is_alphabetic)
+        && letters.chars().filter(|letter| letter.is_uppercase()).count() <= 3
+}
+
 /// Turns the paths of a visit into patterns that have only plain words.
 pub(super) struct PathNames {
     /// Some applications repeat the session in their paths.
@@ -63,7 +76,22 @@ impl PathNames {
             && !segment.bytes().all(|byte| byte.is_ascii_digit()) // the id of a record, or a PIN
             && segment.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.@+".contains(&byte))
             && segment.bytes().filter(u8::is_ascii_uppercase).count() <= 2
-            && !self.cookie_hashes.contains(hash_credential(segment.as_bytes()).as_bytes())
+            && !self.is_cookie(segment)
+    }
+
+    fn is_cookie(&self, segment: &str) -> bool {
+        self.cookie_hashes.contains(hash_credential(segment.as_bytes()).as_bytes())
+    }
+
+    /// Whether the path of a page may be shown in full. Its slug may be longer than a folder's name.
+    pub(super) fn may_show_page(&self, path: &str) -> bool {
+        let is_plain = |segment: &str| {
+            let text = percent_decode_str(segment).decode_utf8_lossy();
+            let is_slug = text.split(['-', '_', '.', '+', ':', '@', ' ']).all(is_plain_word);
+            self.is_name(segment)
+                || is_slug && !segment.starts_with(':') && !self.is_cookie(segment)
+        };
+        path.is_ascii() && !has_token(path) && path.split('/').all(is_plain)
     }
 
     /// The patterns of the folders that contain `path`, the widest first. The top folder is the
@@ -118,6 +146,20 @@ mod tests {
         ];
         for (path, want) in rows {
             assert_eq!(names.list_patterns(path), want, "{path}");
+        }
+    }
+
+    #[test]
+    fn pages_are_named_only_by_plain_words() {
+        let session = hash_credential(b"opensesame").into_bytes();
+        let names = PathNames { cookie_hashes: HashSet::from([session]) };
+        for path in ["/", "/blog/2024/top-10-tips/", "/products/42", "/wiki/Help:Caf%C3%A9"] {
+            assert!(names.may_show_page(path), "{path}");
+        }
+        for path in
+            ["/pin/4711", "/s/k7Hq2xLp", "/opensesame/a", "/a*", "/a\"b", "/%0A", "/aBcDeFgH"]
+        {
+            assert!(!names.may_show_page(path), "{path}");
         }
     }
 

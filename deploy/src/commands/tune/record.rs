@@ -5,14 +5,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use indicatif::ProgressBar;
+use meridian_config::edge::Site;
 use meridian_config::load::parse_site;
 use meridian_config::network_set::NetworkSet;
 use meridian_edge::recording::{Exchange, Recorder};
-use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::commands::run::check_addr_free;
 use crate::commands::site::test::edge::TestEdge;
+use crate::commands::tune::input::Lines;
 use crate::commands::up::web_server::WebServer;
 use crate::error::CommandError;
 use crate::numbers::format_count;
@@ -24,17 +25,29 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long requests may take to end after Enter. An event stream or a WebSocket never does.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The lines of standard input.
-pub(super) type Lines = mpsc::Receiver<String>;
-
-/// Starts an edge that treats `server` as `meridian up` does, but caches nothing.
-pub(super) fn start_edge(server: &WebServer, listen: SocketAddr) -> Result<TestEdge, CommandError> {
+pub(super) fn start_visit_edge(
+    server: &WebServer,
+    listen: SocketAddr,
+) -> Result<TestEdge, CommandError> {
     // An edge would share the port of another, and get only a part of the visit.
     check_addr_free(listen).map_err(|_taken| {
         CommandError::Failed(format!(
             "{listen} is in use: stop `meridian up` if it is running, or name another address with --listen"
         ))
     })?;
+    TestEdge::start_with(&build_site(server)?, None, |config| {
+        config.listen = listen;
+        config.accept.trusted_proxies = NetworkSet::default();
+    })
+}
+
+/// Unlike that of the visit, this edge lets a client name its address.
+pub(super) fn start_guest_edge(server: &WebServer) -> Result<TestEdge, CommandError> {
+    TestEdge::start_with(&build_site(server)?, None, |_config| {})
+}
+
+/// A site that treats `server` as `meridian up` does, but caches nothing.
+fn build_site(server: &WebServer) -> Result<Site, CommandError> {
     let url = toml::Value::from(server.to_string());
     let scheme = if server.tls.is_some() { "tls.client_scheme = \"https\"" } else { "" };
     let text = format!(
@@ -42,11 +55,7 @@ pub(super) fn start_edge(server: &WebServer, listen: SocketAddr) -> Result<TestE
          [[upstream]]\nname = \"application\"\nurl = {url}\n{scheme}\n\
          [[rule]]\nbypass = true\nresponse_remove = [\"Strict-Transport-Security\"]"
     );
-    let site = parse_site(&text, Path::new("URL"))?.site;
-    TestEdge::start_with(&site, None, |config| {
-        config.listen = listen;
-        config.accept.trusted_proxies = NetworkSet::default();
-    })
+    Ok(parse_site(&text, Path::new("URL"))?.site)
 }
 
 #[derive(Default)]

@@ -1,8 +1,9 @@
 //! Proposes the rules that the evidence of a visit allows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use http::header::{ETAG, LAST_MODIFIED};
 use meridian_config::pattern::glob_match;
 use meridian_config::units::HumanDuration;
 use meridian_edge::recording::Exchange;
@@ -11,11 +12,10 @@ use meridian_edge_semantics::content_kind::ContentKind;
 use crate::commands::tune::compare::{Evidence, Finding, Resource, find_kind};
 use crate::commands::tune::cookies::ScriptCookie;
 use crate::commands::tune::names::{PathNames, find_code_extension, strip_query};
+use crate::commands::tune::pages::{PageEvidence, list_restricted_folders};
 
 /// Max patterns in a condition of a rule.
 const MAX_PATTERNS: usize = 64;
-/// The pattern of a rule that needs no condition on the path.
-pub(super) const WHOLE_SITE: &str = "*";
 
 /// The content of a site file.
 #[derive(Clone)]
@@ -23,6 +23,20 @@ pub(super) struct Plan<'e> {
     pub(super) ttl: HumanDuration,
     pub(super) rules: Vec<Rule<'e>>,
     pub(super) hidden_cookies: Vec<ScriptCookie>,
+    /// The patterns that the rule for outages leaves out. `None`: there is no such rule.
+    pub(super) restricted: Option<BTreeSet<String>>,
+}
+
+impl Plan<'_> {
+    /// Whether a guest's response for `target` is kept for an outage.
+    pub(super) fn keeps_copy(&self, target: &str, resource: &Resource) -> bool {
+        let Resource { finding, caching, .. } = resource;
+        let is_restricted = |pattern: &String| glob_match(pattern, strip_query(target));
+        self.restricted.as_ref().is_some_and(|patterns| !patterns.iter().any(is_restricted))
+            && !matches!(finding, Finding::Refused | Finding::Skipped)
+            && !caching.is_private
+            && !caching.sets_cookie
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,6 +48,10 @@ pub(super) enum Remedy {
     /// Images, audio and video get a TTL. Unlike code, they may be private, so they need evidence
     /// of their own.
     MediaTtl,
+    /// Like `MediaTtl`, for those that have to be revalidated. Without a validator such an image may
+    /// be a captcha, and a rule can require only one of the two headers.
+    MediaWithEtagTtl,
+    MediaWithDateTtl,
     /// Pages get a default TTL, which applies only to guests.
     PageTtl,
 }
@@ -71,56 +89,52 @@ impl Remedy {
         match self {
             Self::NoCookies => true, // it acts before there is a response
             Self::CodeTtl => kind.is_site_code(),
-            Self::MediaTtl => kind.is_static_asset() && !kind.is_site_code(),
+            Self::MediaTtl | Self::MediaWithEtagTtl | Self::MediaWithDateTtl => {
+                kind.is_static_asset() && !kind.is_site_code()
+            }
             Self::PageTtl => kind == ContentKind::Page,
         }
     }
 
-    /// Whether the rule would be wrong for `resource`.
+    /// Whether a rule for assets would be wrong for `resource`.
     fn harms(self, resource: &Resource) -> bool {
-        let Resource { kind, finding, caching, .. } = resource;
-        match self {
-            _ if !self.covers(*kind) => false,
-            Self::NoCookies => *finding != Finding::Same || !kind.is_site_code(),
-            Self::CodeTtl | Self::MediaTtl => *finding != Finding::Same,
-            Self::PageTtl => {
-                matches!(finding, Finding::Unstable | Finding::Negotiated | Finding::Skipped)
-                    && caching.takes_default_ttl()
-            }
-        }
+        let Resource { kind, finding, .. } = resource;
+        let needs_cookies = self == Self::NoCookies && !kind.is_site_code();
+        self.covers(*kind) && (*finding != Finding::Same || needs_cookies)
     }
 
     /// Whether `resource` needs the rule to be cached.
     fn helps(self, resource: &Resource, ttl: Duration) -> bool {
-        let Resource { kind, finding, caching, .. } = resource;
-        if !self.covers(*kind) || self.harms(resource) || caching.is_private {
+        let Resource { kind, caching, .. } = resource;
+        if !self.covers(*kind) || caching.is_private {
             return false;
         }
+        let lacks_ttl = match caching.max_age {
+            Some(max_age) => max_age.is_zero() || count_ttl_digits(max_age) < count_ttl_digits(ttl),
+            None => caching.has_no_cache || !caching.has_expires,
+        };
+        let is_revalidated_by = |name| caching.forbids_reuse() && caching.validator == Some(name);
         match self {
             Self::NoCookies => caching.varies_by_cookie,
-            Self::CodeTtl | Self::MediaTtl => match caching.max_age {
-                Some(max_age) => count_ttl_digits(max_age) < count_ttl_digits(ttl),
-                None => caching.has_no_cache || !caching.has_expires,
-            },
-            Self::PageTtl => *finding != Finding::Refused && caching.takes_default_ttl(),
+            Self::CodeTtl => lacks_ttl,
+            Self::MediaTtl => lacks_ttl && !caching.forbids_reuse(),
+            Self::MediaWithEtagTtl => lacks_ttl && is_revalidated_by(ETAG),
+            Self::MediaWithDateTtl => lacks_ttl && is_revalidated_by(LAST_MODIFIED),
+            Self::PageTtl => caching.takes_default_ttl(),
         }
     }
 
     /// The patterns by which the rule may cover `path`, the widest first.
     fn list_patterns(self, names: &PathNames, path: &str) -> Vec<String> {
         let mut patterns = names.list_patterns(path);
-        match self {
-            Self::NoCookies => {
-                // Only its name shows that a request is for code.
-                let Some(extension) = find_code_extension(path) else { return Vec::new() };
-                // An application may also generate scripts, anywhere on the site.
-                patterns.retain(|pattern| !pattern.starts_with("/*."));
-                for pattern in patterns.iter_mut().filter(|pattern| pattern.ends_with('*')) {
-                    *pattern = format!("{pattern}.{extension}");
-                }
+        if self == Self::NoCookies {
+            // Only its name shows that a request is for code.
+            let Some(extension) = find_code_extension(path) else { return Vec::new() };
+            // An application may also generate scripts, anywhere on the site.
+            patterns.retain(|pattern| !pattern.starts_with("/*."));
+            for pattern in patterns.iter_mut().filter(|pattern| pattern.ends_with('*')) {
+                *pattern = format!("{pattern}.{extension}");
             }
-            Self::PageTtl => patterns.insert(0, WHOLE_SITE.to_owned()),
-            Self::CodeTtl | Self::MediaTtl => {}
         }
         patterns
     }
@@ -128,14 +142,24 @@ impl Remedy {
 
 pub(super) fn propose_rules(evidence: &Evidence, ttl: HumanDuration) -> Plan<'_> {
     let names = PathNames::new(&evidence.visit);
-    let remedies = [Remedy::NoCookies, Remedy::CodeTtl, Remedy::MediaTtl, Remedy::PageTtl];
-    let mut rules = Vec::from(remedies.map(|remedy| propose_rule(remedy, evidence, &names, ttl)));
+    let remedies = [
+        Remedy::NoCookies,
+        Remedy::CodeTtl,
+        Remedy::MediaTtl,
+        Remedy::MediaWithEtagTtl,
+        Remedy::MediaWithDateTtl,
+    ];
+    let mut rules = Vec::from(remedies.map(|it| propose_asset_rule(it, evidence, &names, ttl)));
+    let pages = PageEvidence::new(evidence);
+    rules.push(build_rule(Remedy::PageTtl, evidence, ttl, |it| pages.find_pattern(&names, it)));
     rules.retain(|rule| !rule.patterns.is_empty());
-    Plan { ttl, rules, hidden_cookies: Vec::new() }
+    let restricted = Some(list_restricted_folders(evidence, &names))
+        .filter(|patterns| patterns.len() <= MAX_PATTERNS && !patterns.contains("/*"));
+    Plan { ttl, rules, hidden_cookies: Vec::new(), restricted }
 }
 
-/// Covers each URL that needs `remedy` with the widest pattern that harms no other.
-fn propose_rule<'e>(
+/// Covers each asset that needs `remedy` with the widest pattern that harms no other.
+fn propose_asset_rule<'e>(
     remedy: Remedy,
     evidence: &'e Evidence,
     names: &PathNames,
@@ -144,14 +168,23 @@ fn propose_rule<'e>(
     let harmed = evidence.resources.iter().filter(|(_, resource)| remedy.harms(resource));
     let harmed: Vec<&str> = harmed.map(|(target, _)| strip_query(target)).collect();
     let is_harmless = |pattern: &String| !harmed.iter().any(|path| glob_match(pattern, path));
+    build_rule(remedy, evidence, ttl, |target| {
+        remedy.list_patterns(names, strip_query(target)).into_iter().find(is_harmless)
+    })
+}
 
+fn build_rule(
+    remedy: Remedy,
+    evidence: &Evidence,
+    ttl: HumanDuration,
+    find_pattern: impl Fn(&str) -> Option<String>,
+) -> Rule<'_> {
     let mut rule = Rule { remedy, patterns: BTreeMap::new(), overrides_no_cache: false };
     for (target, resource) in &evidence.resources {
         if !remedy.helps(resource, ttl.get()) {
             continue;
         }
-        let patterns = remedy.list_patterns(names, strip_query(target));
-        let Some(pattern) = patterns.into_iter().find(is_harmless) else { continue };
+        let Some(pattern) = find_pattern(target) else { continue };
         if rule.patterns.len() < MAX_PATTERNS || rule.patterns.contains_key(&pattern) {
             rule.patterns.entry(pattern).or_default().push(target);
             rule.overrides_no_cache |= resource.caching.has_no_cache;

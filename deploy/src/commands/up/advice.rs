@@ -343,7 +343,7 @@ impl Advisor {
                  the end of LocalSettings.php:\n    $wgUseCdn = true; $wgCdnServers = ['{}'];",
                 self.site
             )),
-            _ => reason.map(|_| {
+            _ => reason.filter(|_| !site.is_tuned()).map(|_| {
                 let url = quote_word(&self.server.to_string());
                 format!("For rules that fit this application, run: meridian tune {url}")
             }),

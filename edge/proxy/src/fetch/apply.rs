@@ -137,7 +137,7 @@ impl RequestContext {
         }
         let mut finding =
             if self.site.auth.is_empty() { *finding } else { finding.with_forward_auth() };
-        if finding.withdraws_page(self.identity()) && self.is_private_for_guests(key) {
+        if finding.withdraws_page(self.identity()) && self.ignores_private(key) {
             finding = finding.without_private();
         }
         let finding = &finding;
@@ -150,10 +150,14 @@ impl RequestContext {
         }
     }
 
-    /// Whether the origin has sent guests `private` with the cached body already.
-    fn is_private_for_guests(&self, key: &CacheKey) -> bool {
+    /// Whether `private` says nothing about the cached responses: the origin has sent it to guests
+    /// with those bodies already, or they are not for this request.
+    fn ignores_private(&self, key: &CacheKey) -> bool {
         let variants = self.core.edge.store.variants(key.as_str());
-        !variants.is_empty() && variants.iter().all(|old| old.head().has_user_headers)
+        let is_unaffected = |old: &CacheObject| {
+            old.head().has_user_headers || old.head().is_passed_by(&self.client.headers)
+        };
+        !variants.is_empty() && variants.iter().all(is_unaffected)
     }
 
     fn apply_to_key(

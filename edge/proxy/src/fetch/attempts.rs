@@ -6,12 +6,14 @@
 //! - [`retry`] failover and retries, which are prepared only after an attempt has failed
 //! - [`restart`] the wait for an origin that refuses connections
 //! - [`next_origin`] what follows a response if there is `try_files` or a `fallback_origin`
+//! - [`data_request`] keeps the page of a single-page app from a script
 //! - [`resume`] continues a body that another edge has broken off
 //!
 //! # Invariants
 //! - All attempts and waits share one deadline. That of `fallback_origin` has the same start.
 //! - As long as another attempt is possible, the client has received nothing.
 
+mod data_request;
 mod exchange;
 mod hop;
 mod next_origin;
@@ -40,6 +42,7 @@ use meridian_edge_upstream::resilience::guard::UpstreamCall;
 use meridian_edge_upstream::server::Upstream;
 
 use crate::downstream::client_request::ClientRequest;
+use crate::fetch::attempts::data_request::DataRequest;
 use crate::fetch::attempts::upload::buffer_body;
 use crate::fetch::for_function::{record_failure, tag_response};
 use crate::fetch::request_head::Purpose;
@@ -140,11 +143,13 @@ async fn try_upstreams(
     let settings = core.edge.settings.load_full();
     let peers = core.edge.peers.load_full();
     let shields = peers.select_shields(&settings.shields);
-    let candidates = &if site.has_try_files() && !matches!(purpose, Purpose::Upgrade(_)) {
+    let mut candidates = if site.has_try_files() && !matches!(purpose, Purpose::Upgrade(_)) {
         list_candidates(site, client.plan.rules(), &client.method, split_query(&client.target).0)
     } else {
         Vec::new()
     };
+    let mut data_request = DataRequest::remove_app_page(&mut candidates, &client.headers);
+    let candidates = &candidates;
     let mut order = order_upstreams(core, options.owner, shields, site, client, withheld, purpose);
     // Another edge would cache the response without comparing it.
     if options.is_guest_check() {
@@ -162,7 +167,13 @@ async fn try_upstreams(
         let spare_body = attempts.keep_spare_body(&mut body);
         let mut reply = attempts.try_in_order(body, since).await?;
         if !attempts.prepare_next_round(context, &mut reply, &mut tags) {
+            if let Some(request) = data_request {
+                reply.response = request.select_response(reply.response);
+            }
             return Ok(reply);
+        }
+        if let Some(request) = &mut data_request {
+            request.keep_first(reply.response);
         }
         // Passing the 404 on instead would withdraw the next source's cached response.
         body = spare_body.ok_or(FetchError::HttpRequestError {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use http::{HeaderMap, Response, StatusCode, header};
-use meridian_control_wire::traffic::{Cause, OTHER_NAME, PARAMETER, UNCHANGED};
+use meridian_control_wire::traffic::{Cause, OTHER_NAME, PARAMETER, UNCHANGED, is_tracking_input};
 use meridian_edge_base::message::cookies::list_cookies;
 use meridian_edge_base::message::digest::{Digest, HeadDigest};
 use meridian_edge_base::message::event_stream::is_event_stream;
@@ -269,19 +269,15 @@ pub(super) fn refine_reason(
 }
 
 /// Decides for all reports whether the cookies of a response may be stripped. One that the
-/// application may need is recorded as a difference, which withholds that advice.
+/// application may need is recorded, which withholds that advice.
 pub(super) fn judge_set_cookies(context: &RequestContext, response: &HeaderMap) -> bool {
     let all = list_set_cookies(response);
     let needed = list_needed_cookies(response);
-    let mut findings = context.site.traffic.findings.lock();
-    for name in needed.split_whitespace() {
-        // Some names are random, and must not fill the table.
-        if findings.list_kept_cookies().count() < MAX_KEPT_COOKIES {
-            findings.add_differing(name, || None);
-        }
-    }
-    needed.is_empty()
-        && !findings.list_kept_cookies().any(|kept| all.split(' ').any(|name| name == kept))
+    let kept = &mut context.site.traffic.findings.lock().kept_cookies;
+    // Some names are random, and must not fill the table.
+    let room = MAX_KEPT_COOKIES.saturating_sub(kept.len());
+    kept.extend(needed.split_whitespace().take(room).map(str::to_owned));
+    needed.is_empty() && !all.split(' ').any(|name| kept.contains(name))
 }
 
 /// Compares a response that will be stored with the last one for its path.
@@ -326,9 +322,9 @@ pub(super) fn compare_stored(
     }
     let earlier = previous.and_then(|previous| previous.digest);
     compare_bodies(context, body, digest, entry, earlier, move |context, is_equal| {
-        if !names.is_empty() {
-            add_pair(context, &names, is_equal);
-        } else if is_equal && let Some(expiry) = expiry {
+        if !is_equal && names.split(' ').all(is_tracking_input) {
+            record_difference(context, &names);
+        } else if let Some(expiry) = expiry.filter(|_| is_equal && names.is_empty()) {
             record_equal_body(context, expiry);
         }
     });
@@ -344,12 +340,8 @@ pub(super) fn examine_unstored(
     times: &ExchangeTimes,
 ) {
     let client = &context.client;
-    let is_anonymous = || context.identity().is_empty();
     let is_stream = is_event_stream(response.headers());
     if is_stream || reason.0 != NotStorable::SetCookie.token() {
-        if client.query().is_some() && response.status().is_success() && is_anonymous() {
-            blame_parameters(context, key, response);
-        }
         if is_stream {
             return record_not_stored(context, EVENT_STREAM);
         }
@@ -416,17 +408,6 @@ fn split_key(context: &RequestContext, key: &CacheKey, digest: HeadDigest) -> (u
     (hash ^ digest.coding ^ context.site.traffic.path_salt.load(Ordering::Relaxed), inputs)
 }
 
-/// Records the query parameters that turned a cached page into a private one, such as
-/// `?preview=TOKEN`. That counts as a difference, although the two bodies are not compared.
-fn blame_parameters(context: &RequestContext, key: &CacheKey, response: &Response<UpstreamBody>) {
-    let names = compare_inputs(context, key, response).unwrap_or_default();
-    let parameters: Vec<_> = names.split(' ').filter(|name| name.starts_with(PARAMETER)).collect();
-    if !parameters.is_empty() {
-        // Without a URL: being private is a real difference, whatever else the page does.
-        context.site.traffic.findings.lock().add_differing(&parameters.join(" "), || None);
-    }
-}
-
 /// Records this as the latest fetch of its path. Returns its entry and the previous one.
 fn record_fetch(
     context: &RequestContext,
@@ -475,18 +456,15 @@ fn compare_bodies(
     });
 }
 
-fn add_pair(context: &RequestContext, inputs: &str, is_equal: bool) {
+/// Records that analytics `inputs` may have changed a response.
+fn record_difference(context: &RequestContext, inputs: &str) {
     let RequestContext { site, client, .. } = context;
-    let mut findings = site.traffic.findings.lock();
-    if is_equal {
-        return findings.add_equal(inputs, strip_query(&client.target));
-    }
     // The request of a function cannot be repeated without it, and the path of a private page may be
     // a credential.
     let is_repeatable =
         client.subrequest.is_none() && !site.rules.overrides_no_store(client.plan.rules());
     let authority = client.authority.as_deref().filter(|_| is_repeatable);
-    findings.add_differing(inputs, || {
+    site.traffic.findings.lock().add_differing(inputs, || {
         Some(format!("{}://{}{}", client.scheme, authority?, find_client_target(client)))
     });
 }

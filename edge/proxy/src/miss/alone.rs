@@ -112,6 +112,8 @@ impl Miss<'_> {
             && self.forward.is_for_others()
         {
             NotStoredReason(reason.token())
+        } else if self.forward.is_for_others() && self.context.fallback_client().is_script {
+            NotStoredReason(NotStorable::Script.token())
         } else if client.headers.contains_key(RANGE) {
             NotStoredReason(NotStorable::Partial.token())
         } else if let Some(last) = core.edge.not_stored.last(self.key) {

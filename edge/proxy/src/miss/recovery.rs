@@ -170,10 +170,8 @@ impl Miss<'_> {
         sibling::load_fallbacks(context, key, lacks_fallback(context, key, forward)).await;
         let copy = self.find_complete_fallback(Failure::HUNG.cause)?;
         let head = copy.stored().head();
-        let is_from_script =
-            context.client.headers.get("sec-fetch-dest").is_some_and(|dest| dest == "empty");
-        let may_be_long_poll =
-            !head.has_ttl() && (is_from_script || head.kind == ContentKind::Other);
+        let may_be_long_poll = !head.has_ttl()
+            && (context.fallback_client().is_script || head.kind == ContentKind::Other);
         (!may_be_long_poll && head.delay.get() < slow_call / 2).then_some(copy)
     }
 

@@ -315,7 +315,7 @@ impl RequestContext {
 
     /// Whether the client may get the response with `head` in place of its own.
     pub(crate) fn admits<F>(&self, head: &StoredHead<F>) -> bool {
-        admits(head, self.identity(), &self.site.policy)
+        admits(head, self.identity(), &self.site.policy) && !head.is_passed_by(&self.client.headers)
     }
 
     /// Whether the client may share what anonymous clients get.

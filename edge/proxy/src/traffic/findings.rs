@@ -1,15 +1,13 @@
 //! The details of a site's misses, and the results of comparing its responses.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_control_wire::traffic::{
-    Cause, Detail, EdgeTraffic, Evidence, OTHER_NAME, PARAMETER, SET_COOKIE, UnstablePage,
-    is_tracking_input,
+    Cause, Detail, EdgeTraffic, PARAMETER, UnstablePage, is_tracking_input,
 };
 
 const MAX_DETAILS: usize = 64;
-const MAX_EVIDENCE: usize = 64;
 const MAX_DIFFERING: usize = 128;
 const MAX_COOKIES: usize = 32;
 const MAX_PREFIX: usize = 128;
@@ -60,11 +58,11 @@ impl MissDetail {
 #[derive(Debug, Default)]
 pub struct Findings {
     details: Vec<Detail>,
-    evidence: Vec<Evidence>,
-    /// Sets of request inputs, each separated by spaces, for which responses differed. No set is a
+    /// Sets of analytics inputs, each separated by spaces, for which responses differed. No set is a
     /// superset of an earlier one.
     differing: Vec<String>,
-    differing_is_full: bool,
+    /// The cookies, with their prefix, that responses have set and that must not be stripped.
+    pub kept_cookies: BTreeSet<String>,
     /// A URL for each set of `differing` that has not been checked yet.
     suspects: Vec<Suspect>,
     pub unstable: Vec<UnstablePage>,
@@ -78,7 +76,6 @@ impl Findings {
     /// Forgets all that supports advice. Differences, which withhold it, stay.
     pub(super) fn clear_misses(&mut self) {
         self.details.clear();
-        self.evidence.clear();
         self.cookies.clear();
         self.refused_checks = 0;
     }
@@ -109,34 +106,19 @@ impl Findings {
         });
     }
 
-    /// Records that two fetches of `path` differed in `inputs` (separated by spaces), and
-    /// that their responses were equal.
-    pub(crate) fn add_equal(&mut self, inputs: &str, path: &str) {
-        inputs.split(' ').for_each(|input| self.add_evidence(input, path));
-    }
-
-    /// Like `add_equal`, for responses that differed. `find_url` is only called for a new set.
+    /// Records that two requests differed in `inputs` (separated by spaces), and so did their
+    /// responses. `find_url` is only called for a new set.
     pub(crate) fn add_differing(
         &mut self,
         inputs: &str,
         find_url: impl FnOnce() -> Option<String>,
     ) {
         let contains = |input| inputs.split(' ').any(|other| other == input);
-        // Skip a set with an unnamed input: advice can only list named ones.
-        if contains(OTHER_NAME) || self.differing.iter().any(|set| set.split(' ').all(contains)) {
-            return;
-        }
-        if self.differing.len() == MAX_DIFFERING {
-            self.differing_is_full = true;
-        } else {
+        let is_known = self.differing.iter().any(|set| set.split(' ').all(contains));
+        if !is_known && self.differing.len() < MAX_DIFFERING {
             self.differing.push(inputs.to_owned());
             self.suspects.extend(find_url().and_then(|url| Suspect::new(inputs, inputs, url)));
         }
-    }
-
-    /// The cookies, with their prefix, that responses have set and that must not be stripped.
-    pub fn list_kept_cookies(&self) -> impl Iterator<Item = &str> {
-        self.differing.iter().map(String::as_str).filter(|set| set.starts_with(SET_COOKIE))
     }
 
     /// Takes some suspects for a check, so that each is checked once.
@@ -163,20 +145,6 @@ impl Findings {
             self.cookies.remove(&rarest);
         }
         self.cookies.insert(name.to_owned(), 1);
-    }
-
-    fn add_evidence(&mut self, input: &str, path: &str) {
-        if let Some(row) = self.evidence.iter_mut().find(|row| row.input == input) {
-            row.equal += 1;
-            return shorten_prefix(&mut row.prefix, path);
-        }
-        if self.evidence.len() == MAX_EVIDENCE {
-            let victim = self.evidence.iter().enumerate().min_by_key(|(_, row)| row.equal);
-            self.evidence.swap_remove(victim.map_or(0, |(index, _)| index));
-        }
-        let input = input.to_owned();
-        let prefix = start_prefix(path);
-        self.evidence.push(Evidence { input, equal: 1, prefix });
     }
 
     /// Corrects the `causes` that were counted before the origin refused a guest check.
@@ -208,10 +176,8 @@ impl Findings {
     }
 
     pub fn copy_evidence_to(&self, report: &mut EdgeTraffic) {
-        report.evidence.clone_from(&self.evidence);
         let split = |set: &String| set.split(' ').map(str::to_owned).collect();
         report.differing = self.differing.iter().map(split).collect();
-        report.differing_is_full = self.differing_is_full;
         report.unstable.clone_from(&self.unstable);
         report.cookies.clone_from(&self.cookies);
     }
@@ -246,27 +212,24 @@ mod tests {
         for index in 0..100_000 {
             let name = if index % 10 == 0 { "?fbclid".to_owned() } else { format!("?p{index}") };
             let path = format!("/blog/{index}");
-            findings.add_equal(&name, &path);
+            findings.add_differing(&name, || None);
             findings.add_cookie(&name);
             findings.add_miss(&MissDetail::new(Cause::Query, name), &path);
         }
         let report = read(&findings);
-        assert_eq!((report.details.len(), report.evidence.len()), (MAX_DETAILS, MAX_EVIDENCE));
+        assert_eq!((report.details.len(), report.differing.len()), (MAX_DETAILS, MAX_DIFFERING));
         assert_eq!((report.cookies.len(), report.cookies["?fbclid"]), (MAX_COOKIES, 10_000));
-        let real = report.evidence.iter().find(|row| row.input == "?fbclid").unwrap();
-        assert_eq!((real.equal, real.prefix.as_str()), (10_000, "/blog/"));
+        let real = report.details.iter().find(|row| row.detail == "?fbclid").unwrap();
+        assert_eq!((real.requests, real.prefix.as_str()), (10_000, "/blog/"));
         assert!(report.details.iter().any(|row| row.detail == "private"));
     }
 
     #[test]
-    fn a_difference_is_never_forgotten_silently() {
+    fn a_known_difference_explains_larger_sets() {
         let mut findings = Findings::default();
-        for inputs in ["?id", "?fbclid ?id", "* ?page", "?a ?b"] {
+        for inputs in ["?gclid", "?fbclid ?gclid", "?_ga ?_gl"] {
             findings.add_differing(inputs, || None);
         }
-        assert_eq!(read(&findings).differing, [vec!["?id"], vec!["?a", "?b"]]);
-        assert!(!read(&findings).differing_is_full);
-        (0..MAX_DIFFERING).for_each(|index| findings.add_differing(&format!("?p{index}"), || None));
-        assert!(read(&findings).differing_is_full);
+        assert_eq!(read(&findings).differing, [vec!["?gclid"], vec!["?_ga", "?_gl"]]);
     }
 }

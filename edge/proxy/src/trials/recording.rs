@@ -13,6 +13,7 @@ use meridian_edge_base::message::cookies::list_cookies;
 use meridian_edge_base::message::host;
 use meridian_edge_cache::store::header_lines::{HeaderFormat as _, HeaderLines};
 use meridian_edge_semantics::identity::is_credential_header;
+use meridian_edge_semantics::script_request::SCRIPT_HEADERS;
 use meridian_edge_semantics::targeted::CACHING_HEADERS;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_site::compiled::CompiledSite;
@@ -90,6 +91,7 @@ fn reduce_request(request: &ShadowRequest) -> HeaderMap {
         } else if matches!(*name, header::ORIGIN | header::RANGE | header::USER_AGENT)
             || name.as_str().starts_with("accept")
             || name.as_str().starts_with("sec-fetch-")
+            || SCRIPT_HEADERS.contains(name)
         {
             kept.append(name, value.clone());
         }
@@ -119,6 +121,7 @@ fn reduce_response(headers: &HeaderMap) -> HeaderMap {
                     | header::DATE
                     | header::ETAG
                     | header::LAST_MODIFIED
+                    | header::PRAGMA
                     | header::VARY
             )
         {
@@ -156,9 +159,9 @@ impl Recorder {
     }
 }
 
-/// Whether each request of `visit` would be a hit at the site `config`, for a visitor with other
-/// credentials who repeats that visit after `gap`.
-pub fn replay_visit(config: &SiteConfig, visit: &[Exchange], gap: Duration) -> Vec<bool> {
+/// How many requests the origin of the site `config` would get for each request of `visit`, from a
+/// visitor with other credentials who repeats that visit after `gap`. Every guest check passes.
+pub fn replay_visit(config: &SiteConfig, visit: &[Exchange], gap: Duration) -> Vec<u8> {
     let Some(start) = visit.first().map(|first| first.at) else { return Vec::new() };
     let mut simulation = Simulation::new(Arc::new(Site {
         compiled: CompiledSite::without_origins(config),
@@ -175,26 +178,26 @@ pub fn replay_visit(config: &SiteConfig, visit: &[Exchange], gap: Duration) -> V
         replay_exchange(&mut simulation, exchange, exchange.request_headers(), start);
     }
     let later = Now { wall: start.wall + gap, mono: start.mono + gap };
-    let mut hits = Vec::new();
+    let mut costs = Vec::new();
     for exchange in visit {
         let mut headers = HeaderMap::new();
         for (name, value) in &exchange.request_headers() {
             let suffix: &[u8] = if is_credential_header(name) { b"2" } else { b"" };
             append_header(&mut headers, name, &[value.as_bytes(), suffix].concat());
         }
-        hits.push(replay_exchange(&mut simulation, exchange, headers, later));
+        costs.push(replay_exchange(&mut simulation, exchange, headers, later));
     }
-    hits
+    costs
 }
 
-/// Returns whether it is a hit.
+/// Returns the number of origin requests.
 fn replay_exchange(
     simulation: &mut Simulation,
     exchange: &Exchange,
     headers: HeaderMap,
     at: Now,
-) -> bool {
-    let Ok(target) = exchange.target.parse() else { return false };
+) -> u8 {
+    let Ok(target) = exchange.target.parse() else { return 1 };
     let method = exchange.method.clone();
     let request =
         ShadowRequest { method, target, headers, scheme: "http", visitor: Visitor::UNKNOWN, at };
@@ -205,6 +208,8 @@ fn replay_exchange(
         body_hash: None,
         is_inferred: false,
     };
-    let outcome = simulation.replay(&request, Some(&response), RequestInputs::NONE, None);
-    matches!(outcome, SimulatedOutcome::Cached(cached) if cached.hit.is_some() && !cached.lacks_bytes)
+    match simulation.replay(&request, Some(&response), RequestInputs::NONE, None) {
+        SimulatedOutcome::Cached(cached) => cached.origin_requests,
+        SimulatedOutcome::Rejected | SimulatedOutcome::Redirected | SimulatedOutcome::Uncached => 1,
+    }
 }

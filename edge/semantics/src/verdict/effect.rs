@@ -88,7 +88,8 @@ impl UrlFinding {
         if self.is_redirect { Self { kind: Kind::Rejected, ..self } } else { self }
     }
 
-    /// The finding for a URL at which the origin is known to send guests `private` with a public body.
+    /// The finding for a URL at which the origin is known to send guests `private` with a public body,
+    /// or for a script's request, whose response may be private although the page is not.
     #[must_use]
     pub fn without_private(self) -> Self {
         if self.kind == Kind::Hidden && !self.is_redirect {
@@ -125,6 +126,9 @@ impl UrlFinding {
     ) -> CacheEffect {
         if self.stored_status == Some(old.status) {
             return CacheEffect::Keep; // another variant of the same redirect or error
+        }
+        if matches!(self.kind, Kind::Newer | Kind::NewerWithCookie) && old.is_passed_by(request) {
+            return CacheEffect::Keep;
         }
         // A response to a client with credentials affects only the variant that those credentials
         // select.

@@ -10,6 +10,7 @@ use meridian_config::network_set::NetworkSet;
 use meridian_config::pattern::PathPattern;
 use meridian_config::regex_pattern::RegexPattern;
 use meridian_config::site_rule::condition::Condition;
+use meridian_config::site_rule::value_matcher::ANY_PARAMETER;
 use meridian_config::site_rule::{FieldTest, ResponseKind, When as WhenConfig, status_range};
 use meridian_edge_access::aliases;
 use meridian_edge_access::countries::Country;
@@ -484,8 +485,7 @@ impl ValueTest {
         self.passes(query.split('&').filter_map(|pair| {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
             // A value without percent-encoding is borrowed.
-            percent_decode(key.as_bytes())
-                .eq(name.bytes())
+            (name == ANY_PARAMETER || percent_decode(key.as_bytes()).eq(name.bytes()))
                 .then(|| Cow::from(percent_decode(value.as_bytes())))
         }))
     }

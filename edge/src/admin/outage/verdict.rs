@@ -498,8 +498,7 @@ fn explain_absence(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Verdict {
     let is_redirect =
         status.is_some_and(|status| is_redirect(status) && !is_last_resort_status(status, false));
     // An application with sessions may start one for each client without cookies.
-    let has_sessions =
-        || resolved.site.traffic.findings.lock().list_kept_cookies().next().is_some();
+    let has_sessions = || !resolved.site.traffic.findings.lock().kept_cookies.is_empty();
     let may_start_session =
         not_stored.is_some_and(|entry| entry.had_session || entry.had_cookies && has_sessions());
     let fix = suggest_last_resort(resolved, find_absent_kind(edge, resolved));

@@ -21,21 +21,16 @@ const fn case(name: &'static str, remedy: &'static str, requests: &'static [&'st
 }
 
 pub(super) const CASES: &[Case] = &[
-    case("parameter", "drop-parameters", &["/page?click=#"]),
-    case("parameter-in-directory", "drop-parameters", &["/blog/a?click=#"]),
-    Case {
-        site: "preset = 'django'",
-        ..case("parameter-with-preset", "extend-query", &["/page?click=#"])
-    },
+    case("parameter", "drop-parameters", &["/page?gclid=#"]),
     Case {
         site: "[[rule]]\nwhen.path = ['/*']\nquery.drop = ['a']",
-        ..case("second-parameter", "extend-query", &["/page?a=#&click=#"])
+        ..case("second-parameter", "extend-query", &["/page?a=#&gclid=#"])
     },
     case("redirect", "drop-parameters", &["/page?fbclid=#", "/moved?fbclid=#"]),
     case("campaign", "drop-parameters", &["/table?utm_source=#"]),
     Case {
         site: "[[rule]]\nwhen.path = ['/blog/*']\nquery.drop = ['a']",
-        ..case("several-queries", "extend-query", &["/blog/a?click=#"])
+        ..case("several-queries", "extend-query", &["/blog/a?gclid=#"])
     },
     case("expired", "stale-while-revalidate", &["/old"]),
     case("repeated-query", "drop-parameters", &["/link?fbclid=#"]),

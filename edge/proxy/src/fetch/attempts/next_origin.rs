@@ -8,6 +8,7 @@ use meridian_edge_access::target::{join_query, split_query};
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::header_kinds::{HeaderKinds, SURROGATE_SOURCE};
 use meridian_edge_semantics::identity::is_credential_header;
+use meridian_edge_semantics::script_request::DATA_REQUEST;
 use meridian_edge_semantics::targeted::SURROGATE_CONTROL;
 use meridian_edge_site::plan::{PlanInput, Via};
 use meridian_edge_site::try_files::list_tags;
@@ -51,6 +52,9 @@ impl Attempts<'_> {
             );
         } else if !upstream.is_shield {
             let is_update = status == StatusCode::NOT_MODIFIED || client.method == Method::HEAD;
+            if self.candidates.first().is_some_and(|candidate| candidate.is_app_page) {
+                tags.push((VARY, HeaderValue::from_static(DATA_REQUEST)));
+            }
             add_tags(response.headers_mut(), tags, is_update);
             let is_fallback = fallback.is_some_and(|fallback| fallback.name == upstream.name);
             self.mark_response(is_fallback, response.headers_mut());

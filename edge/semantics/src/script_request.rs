@@ -1,0 +1,64 @@
+//! Requests that the script of a page makes. htmx, jQuery and Turbo fetch a part of a page from the
+//! page's own URL, and few applications send `Vary` for that.
+//!
+//! # Invariants
+//! - The cache key is the same as for a navigation, so both share everything that has a stated TTL.
+
+use http::header::ACCEPT;
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+/// The headers that [`is_from_script`] reads.
+pub const SCRIPT_HEADERS: [HeaderName; 4] = [DESTINATION, MODE, HTMX, REQUESTED_WITH];
+
+const DESTINATION: HeaderName = HeaderName::from_static("sec-fetch-dest");
+const MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
+const HTMX: HeaderName = HeaderName::from_static("hx-request");
+const REQUESTED_WITH: HeaderName = HeaderName::from_static("x-requested-with");
+
+/// A response with this name in `Vary` is not for requests that [ask for data](asks_for_data). No
+/// request has such a header.
+pub const DATA_REQUEST: &str = "meridian-data-request";
+
+pub fn is_from_script(request: &HeaderMap) -> bool {
+    let has = |name: HeaderName, text: &str| {
+        let is_equal = |value: &HeaderValue| value.as_bytes().eq_ignore_ascii_case(text.as_bytes());
+        request.get(name).is_some_and(is_equal)
+    };
+    // A service worker passes a navigation on without its destination.
+    has(DESTINATION, "empty") && !has(MODE, "navigate")
+        || request.contains_key(HTMX)
+        || has(REQUESTED_WITH, "XMLHttpRequest")
+}
+
+/// Whether `Accept` names HTML, as that of a health check or of `fetch()` does not.
+pub fn accepts_html(request: &HeaderMap) -> bool {
+    let mut lines = request.get_all(ACCEPT).iter().filter_map(|line| line.to_str().ok());
+    lines.any(|line| line.contains("html"))
+}
+
+pub fn asks_for_data(request: &HeaderMap) -> bool {
+    is_from_script(request) && !accepts_html(request)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::headers;
+
+    #[test]
+    fn tells_scripts_from_navigations_and_programs() {
+        let rows = [
+            ("", false),
+            ("sec-fetch-dest: document\nsec-fetch-mode: navigate", false),
+            ("sec-fetch-dest: empty\nsec-fetch-mode: navigate", false),
+            ("sec-fetch-mode: cors", false), // Node.js
+            ("x-requested-with: com.android.browser", false),
+            ("sec-fetch-dest: empty\nsec-fetch-mode: cors", true),
+            ("hx-request: true", true),
+            ("x-requested-with: xmlhttprequest", true),
+        ];
+        for (sent, want) in rows {
+            assert_eq!(is_from_script(&headers(sent)), want, "{sent:?}");
+        }
+    }
+}
