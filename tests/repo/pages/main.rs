@@ -43,7 +43,7 @@ mod tests {
         ("route /api", "guides/origins.md#send-api-to-another-server", "/api/*"),
         ("the client's IP", "guides/origins.md#headers-that-an-origin-gets", "X-Forwarded-For"),
         ("listen on IPv6", "operate/ipv6.md#listen-on-ipv6", "[::]"),
-        ("what a version adds", "operate/release-notes.md#new-in-080", "when.kind"),
+        ("what a version adds", "operate/release-notes.md#new-in-090", "--pages"),
         ("serve HTTPS", "guides/https.md#https", "[[certificate]]"),
         ("Let's Encrypt", "guides/https.md#get-a-lets-encrypt-certificate", "[acme]"),
         ("purge from a script", "guides/purging.md#purge-from-a-deploy-script", "--tag"),

@@ -178,7 +178,7 @@ fn a_moved_section_is_found_at_its_old_page() {
     let rows = [
         ("origins#circuit-breaker", "guides/outages"),
         ("origins#shields", "guides/region-cache"),
-        ("upgrade#upgrade-to-080", "operate/release-notes"),
+        ("upgrade#upgrade-to-090", "operate/release-notes"),
     ];
     for (typed, want) in rows {
         assert_eq!(to_json(MANUAL, typed)["topic"], want, "{typed}");
