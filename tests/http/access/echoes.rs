@@ -1,4 +1,4 @@
-//! An origin echoes all that the edge tells it about host, scheme, port and user. No client may get
+//! An origin echoes all that the edge sends it about host, scheme, port and user. No client may get
 //! the echo of another. `MERIDIAN_FUZZ_SEED` selects other clients.
 
 use meridian_config::edge::Edge;

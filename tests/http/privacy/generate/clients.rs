@@ -63,6 +63,8 @@ pub(super) fn generate_client(dice: &mut Dice, site: &Site, target: &str, share:
         ("x-country", dice.maybe(0.7, &["DE", "DE", "FR"])),
     ];
     others.into_iter().for_each(|(name, value)| headers.set(name, value));
+    // These clients are scripts, which pass by pages without a stated TTL.
+    headers.set("hx-request", (headers.get("x-device") == Some("tablet")).then_some("true"));
     Request {
         method: "GET",
         host: site.host(dice.chance(meets(Condition::WwwHost))),

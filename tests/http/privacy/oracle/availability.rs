@@ -63,8 +63,14 @@ fn is_plain(visit: &Visit<'_>) -> bool {
     if headers.cookie("session").is_none() {
         headers.set("cookie", None);
     }
-    let demands =
-        ["range", "if-match", "cache-control", "x-original-url", "x-http-method-override"];
+    let demands = [
+        "range",
+        "if-match",
+        "cache-control",
+        "hx-request",
+        "x-original-url",
+        "x-http-method-override",
+    ];
     visit.request.method == "GET"
         && !visit.list_pages()[0].is_large
         && headers.is_anonymous(None)
