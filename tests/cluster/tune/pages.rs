@@ -215,3 +215,20 @@ async fn reports_say_what_survives_an_outage_and_do_not_advise_tuning_again() {
     let report = Process::run(&["traffic", "misses", "--edge", edge.admin()]).await.stdout;
     assert!(report.contains("no TTL") && !report.contains("meridian tune"), "{report}");
 }
+
+#[tokio::test]
+async fn the_result_counts_the_page_that_a_login_purges() {
+    let origin = start_origin().await;
+    origin.script("/login", status(303).header("location", "/"));
+    let tuning = Tuning::start(&origin.url()).await;
+    for path in ["/", "/about", "/terms"] {
+        tuning.get(path, &[]).await;
+    }
+    Client::request(Method::POST, &format!("{}/login", tuning.url), &[], "a".into()).await;
+    let tuned = tuning.finish("y\n").await;
+    assert!(
+        tuned.output.contains("about 50 %") && tuned.output.contains("purges 1 page"),
+        "{tuned:?}"
+    );
+    assert!(is_cached(&start_edge(&origin, &tuned.file).await, "/").await);
+}

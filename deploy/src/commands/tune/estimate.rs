@@ -13,6 +13,7 @@ use meridian_edge::recording::{Exchange, replay_visit};
 use crate::commands::tune::compare::{Evidence, Finding, is_comparable};
 use crate::commands::tune::cookies::ScriptCookie;
 use crate::commands::tune::file::{format_origin, format_site};
+use crate::commands::tune::pages::list_purged;
 use crate::commands::tune::rules::Plan;
 use crate::commands::up::web_server::WebServer;
 use crate::error::CommandError;
@@ -53,6 +54,18 @@ impl<'e> Estimator<'e> {
     /// The result without any rule if visitors come so often that short and guessed TTLs suffice.
     pub(super) fn count_spared_if_busy(&self) -> Result<i64, CommandError> {
         Ok(count_spared(&self.replay_file(&format_origin(self.server), self.gap / 10)?))
+    }
+
+    /// Adds the misses after the last visitor's writes. They do not count against a rule, which still
+    /// serves the guests between two logins.
+    pub(super) fn add_purges(&self, mut costs: Vec<u8>) -> Vec<u8> {
+        let mut purged = list_purged(self.evidence);
+        for (cost, exchange) in costs.iter_mut().zip(&self.evidence.visit) {
+            if purged.remove(&*exchange.target) {
+                *cost = 1.max(*cost);
+            }
+        }
+        costs
     }
 
     fn replay_file(&self, text: &str, gap: Duration) -> Result<Vec<u8>, CommandError> {

@@ -108,6 +108,19 @@ fn has_changed(resource: &Resource, views: &[&Exchange], last_write: Option<&Exc
     false
 }
 
+/// The targets that a write has purged after their last guest, as a login does with the page that it
+/// redirects to. The next guest finds no copy of them.
+pub(super) fn list_purged(evidence: &Evidence) -> BTreeSet<&str> {
+    let mut purged = BTreeSet::new();
+    for exchange in &evidence.visit {
+        if exchange.method == Method::GET && is_anonymous(exchange) {
+            purged.remove(&*exchange.target);
+        }
+        purged.extend(exchange.purged.iter().map(String::as_str));
+    }
+    purged
+}
+
 /// The patterns of the folders that admit guests by their address. In an outage, the application
 /// cannot refuse a stranger.
 pub(super) fn list_restricted_folders(evidence: &Evidence, names: &PathNames) -> BTreeSet<String> {

@@ -10,6 +10,7 @@ use crate::commands::tune::causes::{format_share, list_cause_lines};
 use crate::commands::tune::compare::{Evidence, Finding};
 use crate::commands::tune::estimate::{Estimator, count_spared};
 use crate::commands::tune::file::describe_evidence;
+use crate::commands::tune::pages::list_purged;
 use crate::commands::tune::rules::{Plan, Remedy};
 use crate::error::CommandError;
 use crate::numbers::format_count;
@@ -26,8 +27,8 @@ pub(super) fn format_report(
         "Wrote {}. If a visitor like you came {} later, the application would be spared about {} of the requests; without the file, {}.",
         file.display(),
         HumanDuration::from(estimator.gap),
-        format_share(count_spared(&costs), total),
-        format_share(spared_by_default, total),
+        format_share(count_spared(&estimator.add_purges(costs.clone())), total),
+        format_share(count_spared(&estimator.add_purges(estimator.default_costs.clone())), total),
     )];
     let spared_if_busy = estimator.count_spared_if_busy()?;
     if plan.rules.is_empty() && plan.hidden_cookies.is_empty() {
@@ -59,17 +60,25 @@ fn describe_outage(evidence: &Evidence, plan: &Plan<'_>) -> Option<String> {
     let mut pages = Vec::from_iter(&evidence.resources);
     pages.retain(|(_, page)| page.kind == ContentKind::Page);
     let all = format_count(pages.len() as u64, "page");
-    let kept = pages.extract_if(.., |(target, page)| plan.keeps_copy(target, page)).count();
-    if pages.is_empty() {
-        return (kept > 0).then(|| format!("In an outage, guests can still get {kept} of {all}."));
+    let kept = Vec::from_iter(pages.extract_if(.., |(target, page)| plan.keeps_copy(target, page)));
+    if kept.is_empty() && pages.is_empty() {
+        return None;
     }
+    let mut text = format!("In an outage, guests can still get {} of {all}.", kept.len());
     let with_cookie = pages.iter().filter(|(_, page)| {
         page.caching.sets_cookie && !matches!(page.finding, Finding::Refused | Finding::Skipped)
     });
-    let reason = match with_cookie.count() {
-        0 => "are private, or not for every guest",
-        count if count == pages.len() => "give each guest a cookie",
-        _ => "give each guest a cookie, or are private",
-    };
-    Some(format!("In an outage, guests can still get {kept} of {all}. The others {reason}."))
+    text.push_str(match with_cookie.count() {
+        _ if pages.is_empty() => "",
+        0 => " The others are private, or not for every guest.",
+        count if count == pages.len() => " The others give each guest a cookie.",
+        _ => " The others give each guest a cookie, or are private.",
+    });
+    let purged = list_purged(evidence);
+    let lost = kept.iter().filter(|(target, _)| purged.contains(&***target)).count();
+    if lost > 0 {
+        let lost = format_count(lost as u64, "page");
+        text.push_str(&format!("\nA login or a form purges {lost}, and only the next guest's request restores the copy."));
+    }
+    Some(text)
 }

@@ -24,7 +24,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::site::Site;
 use crate::traffic::inputs::RequestInputs;
 use crate::trials::shadow::{ResponseSource, ShadowQueue, ShadowRequest, ShadowResponse};
-use crate::trials::simulation::{SimulatedOutcome, Simulation};
+use crate::trials::simulation::{SimulatedOutcome, Simulation, list_invalidated};
 
 /// A request, and the origin's response. Both have only the headers that matter to a cache.
 pub struct Exchange {
@@ -38,6 +38,8 @@ pub struct Exchange {
     pub is_inferred: bool,
     /// The hash of the decoded body, if all of it has passed.
     pub body_hash: Option<u128>,
+    /// The targets that a write has purged: its own, and the one that it redirects to.
+    pub purged: Vec<String>,
     request: HeaderLines,
     response: HeaderLines,
 }
@@ -51,6 +53,10 @@ impl Exchange {
             status: response.status,
             is_inferred: response.is_inferred,
             body_hash: response.body_hash,
+            purged: list_invalidated(request, response)
+                .iter()
+                .filter_map(|url| Some(url.path_and_query()?.to_string()))
+                .collect(),
             request: HeaderLines::from_map(&reduce_request(request)),
             response: HeaderLines::from_map(&reduce_response(&response.headers)),
         }
@@ -147,7 +153,10 @@ impl Recorder {
             let headers = [exchange.request_headers(), exchange.response_headers()];
             let lines = headers.iter().flatten();
             let text: usize = lines.map(|(name, value)| name.as_str().len() + value.len()).sum();
-            let size = size_of::<Exchange>() + exchange.target.len() + text;
+            let size = size_of::<Exchange>()
+                + exchange.target.len()
+                + exchange.purged.concat().len()
+                + text;
             exchanges.push((exchange, size));
         }
         exchanges

@@ -200,9 +200,7 @@ impl Simulation {
             return outcome;
         }
         let effective = finish_plan(&site, request, &request.target, &headers, plan);
-        if let Some(response) =
-            response.filter(|response| invalidates(&request.method, response.status))
-        {
+        if let Some(response) = response {
             self.invalidate_urls(request, response);
         }
         match response.filter(|_| !site.rules.bypasses(effective.plan.rules())) {
@@ -214,13 +212,9 @@ impl Simulation {
         }
     }
 
-    /// Removes the responses for the URL of a write, and for the one that it redirects to.
     fn invalidate_urls(&mut self, request: &ShadowRequest, response: &ShadowResponse) {
-        let ShadowRequest { target, headers, scheme, .. } = request;
-        let authority = host::authority(target, headers).unwrap_or_default();
-        let path = target.path_and_query().map_or("/", |path| path.as_str());
-        let Ok(url) = format!("{scheme}://{authority}{path}").parse::<Uri>() else { return };
-        for url in invalidated_uris(&url, &response.headers) {
+        let headers = &request.headers;
+        for url in list_invalidated(request, response) {
             let plan = start_plan(&self.site, request, &url, headers);
             let key = finish_plan(&self.site, request, &url, headers, plan).key;
             let hash = self.cache.hasher().hash_one(&key);
@@ -316,6 +310,18 @@ impl Simulation {
         variants.push(SharedEntry(Arc::new(entry)));
         self.responses += variants.len();
     }
+}
+
+/// The URL of a write, and the one that it redirects to.
+pub(super) fn list_invalidated(request: &ShadowRequest, response: &ShadowResponse) -> Vec<Uri> {
+    let ShadowRequest { method, target, headers, scheme, .. } = request;
+    if !invalidates(method, response.status) {
+        return Vec::new();
+    }
+    let authority = host::authority(target, headers).unwrap_or_default();
+    let path = target.path_and_query().map_or("/", |path| path.as_str());
+    let Ok(url) = format!("{scheme}://{authority}{path}").parse::<Uri>() else { return Vec::new() };
+    invalidated_uris(&url, &response.headers)
 }
 
 fn start_plan(site: &Site, request: &ShadowRequest, target: &Uri, headers: &HeaderMap) -> Plan {
