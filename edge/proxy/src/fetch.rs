@@ -45,15 +45,12 @@ use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::commit::NewEntry;
 use meridian_edge_cache::store::key::CacheKey;
-use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_cache::store::ticket::Ticket;
 use meridian_edge_http::batch::join_batch;
-use meridian_edge_semantics::cache_meta::Audience;
 use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::decide::Forward;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
-use meridian_edge_semantics::storable::NotStorable;
-use meridian_edge_semantics::validate::Validators;
+use meridian_edge_semantics::storable::NotStored;
 use meridian_edge_semantics::verdict::{Draft, Source, Storable};
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::server::Upstream;
@@ -94,7 +91,7 @@ pub(crate) enum Judged {
     Cacheable(Draft, Provenance),
     /// It is for the leader alone, but the edge may keep a `last_resort` copy.
     Uncacheable {
-        reason: NotStorable,
+        reason: NotStored,
         last_resort: Option<Box<Storable>>,
         provenance: Provenance,
     },
@@ -121,7 +118,7 @@ impl Fetch {
         let fill = ShieldFill::from_response(&reply.response);
         // A shield's last-resort copy is not the origin's answer, so it must not change this cache.
         if fill.is_some_and(ShieldFill::is_last_resort) {
-            return self.deliver_to_leader(reply, NotStoredReason::LAST_RESORT, &times);
+            return self.deliver_to_leader(reply, NotStored::LastResort, &times);
         }
         if leader.flight.start.purpose == FetchPurpose::Renewal {
             remove_unneeded_cookie(&mut reply.response);
@@ -138,7 +135,12 @@ impl Fetch {
         let is_age_unknown = fill.is_some_and(|fill| !fill.may_be_stored());
 
         // 2. Judge: may the response be cached and shared, and what does it mean for older ones?
-        let source = choose_source(forward.validate.as_ref(), &reply.response);
+        let proves = |old: &CacheObject| old.head().proves(reply.response.headers());
+        let source = if forward.validate.as_ref().is_some_and(proves) {
+            Source::Proven
+        } else {
+            Source::Get
+        };
         let verdict = context.judge(source, &view(&reply.response), fill, &times);
 
         // 3. Apply that to the older responses, which may be outdated or withdrawn now.
@@ -148,14 +150,13 @@ impl Fetch {
                 if let Some(copy) = last_resort.filter(|_| !is_age_unknown) {
                     self.take_last_resort_copy(*copy, &provenance, &mut reply.response, &times);
                 }
-                let reason = NotStoredReason(reason.token());
                 return self.deliver_uncached(reply, reason, &times);
             }
         };
 
         // 4. Check this edge's own limits. Even a cacheable 5xx must not replace a good page.
         if status.is_server_error() && (is_age_unknown || self.has_older_response()) {
-            return self.deliver_uncached(reply, NotStoredReason::SERVER_ERROR, &times);
+            return self.deliver_uncached(reply, NotStored::ServerError, &times);
         }
         if is_age_unknown {
             return self.deliver_unknown_age(reply.response, times.received);
@@ -266,12 +267,7 @@ impl Fetch {
     }
 
     /// Like `deliver_to_leader`, and lets traffic reports explain the origin's response.
-    fn deliver_uncached(
-        &self,
-        reply: UpstreamResponse,
-        reason: NotStoredReason,
-        times: &ExchangeTimes,
-    ) {
+    fn deliver_uncached(&self, reply: UpstreamResponse, reason: NotStored, times: &ExchangeTimes) {
         let Self { context, key, forward, .. } = self;
         diagnosis::examine_unstored(context, key, forward.reason, reason, &reply.response, times);
         self.deliver_to_leader(reply, reason, times);
@@ -282,7 +278,7 @@ impl Fetch {
     fn deliver_to_leader(
         &self,
         mut reply: UpstreamResponse,
-        reason: NotStoredReason,
+        reason: NotStored,
         times: &ExchangeTimes,
     ) {
         let Self { context, key, forward, leader } = self;
@@ -306,7 +302,7 @@ impl Fetch {
     pub(crate) fn complete_private(
         &self,
         response: Response<UpstreamBody>,
-        reason: Option<NotStoredReason>,
+        reason: Option<NotStored>,
     ) {
         self.leader.flight.complete(FetchResult::ForLeader(PrivateResponse::new(response, reason)));
     }
@@ -336,18 +332,6 @@ fn confirms_other_response(response: &Response<UpstreamBody>, stored: &CacheObje
     response.status() == StatusCode::NOT_MODIFIED
         && (!stored.head().validators.is_confirmed_by(response.headers())
             || source_rank::has_other_source(response.headers(), stored))
-}
-
-/// A server that ignores conditions sends the same version again, which needs no new guest check.
-fn choose_source(
-    validated: Option<&CacheObject>,
-    response: &Response<UpstreamBody>,
-) -> Source<'static> {
-    let is_proven = validated.is_some_and(|old| {
-        old.head().audience() == Audience::Anyone
-            && old.head().validators.is_same_version(&Validators::from_headers(response.headers()))
-    });
-    if is_proven { Source::Proven } else { Source::Get }
 }
 
 /// A sticky load balancer sets a cookie for every guest, and no client gets that of the edge's own

@@ -27,7 +27,6 @@ use meridian_edge_cache::purge::epochs::RequiredEpoch;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::key::CacheKey;
-use meridian_edge_semantics::cache_meta::Audience;
 use meridian_edge_semantics::decide::Forward;
 use tokio::time::timeout_at;
 
@@ -339,9 +338,7 @@ impl<'a> Miss<'a> {
         self.forward.is_for_others()
             && !self.has_own_conditions()
             && self.context.identity().has_only_cookies()
-            && self.forward.stale.as_ref().is_some_and(|old| {
-                old.head().kind.is_static_asset() && old.head().audience() == Audience::Anonymous
-            })
+            && self.forward.stale.as_ref().is_some_and(|old| old.head().awaits_guest_check())
     }
 
     /// Follows a fetch that runs under `flight_key`, or leads a new one.

@@ -1,22 +1,24 @@
 //! Which clients a cached response is for. [`crate::verdict::judge`] decides that once, and
 //! [`admits`] applies it to a hit, a shared fetch and a revalidation. After a failure,
 //! [`crate::fallback`] may admit more.
-//! No other field of a head admits a client: `authorized` and `is_personal` only keep a response
-//! out of deltas, guests' refreshes, disks and other edges.
+//! Other crates cannot read the flags of a head: each of their questions has a function here.
 //!
 //! Applications send personal pages without any caching header, so only a TTL that the origin or a
 //! rule has stated shows that clients with and without credentials see the same.
 
-use http::HeaderMap;
+use std::mem::discriminant;
+
+use http::{HeaderMap, StatusCode};
 
 use crate::cache_control::CacheControl;
-use crate::cache_meta::{Audience, CacheMeta};
+use crate::cache_meta::{Audience, CacheMeta, LastResort};
 use crate::content_kind::ContentKind;
 use crate::freshness::LifetimeSource;
-use crate::identity::Credentials;
+use crate::identity::{Client, Credentials};
 use crate::policy::Policy;
 use crate::script_request::{SCRIPT_HEADERS, is_from_script};
 use crate::stored::StoredHead;
+use crate::validate::Validators;
 
 impl Audience {
     /// The audience of a response to an anonymous request. `is_proven`: a user got the same body.
@@ -33,24 +35,86 @@ impl Audience {
         }
         Self::Anonymous
     }
+
+    pub(crate) fn includes(self, client: Client) -> bool {
+        match self {
+            Self::Anyone => true,
+            Self::Anonymous => client.is_guest(),
+            Self::AfterRevalidation => client == Client::Anonymous,
+        }
+    }
 }
 
 impl CacheMeta {
-    pub const fn audience(&self) -> Audience {
-        self.audience
-    }
-
     pub fn limit_audience(&mut self, max: Audience) {
         self.audience = self.audience.max(max);
     }
 
     /// Whether another edge may judge the response like a guest's, if its client has only cookies.
     pub fn is_for_anyone(&self) -> bool {
-        self.audience == Audience::Anyone && self.fits_last_resort && !self.is_personal
+        self.audience == Audience::Anyone
+            && self.last_resort != LastResort::Never
+            && !self.is_personal()
+    }
+
+    /// Whether it is an asset that users would get after a guest check.
+    pub fn awaits_guest_check(&self) -> bool {
+        self.kind.is_static_asset() && self.audience == Audience::Anonymous
+    }
+
+    /// Whether a guest's request may fetch it again, or more of it, in place of a user's.
+    pub fn may_fetch_as_guest(&self) -> bool {
+        self.audience == Audience::Anyone && self.status == StatusCode::OK
+    }
+
+    /// Whether a request without credentials can get it. Only then may it be refreshed by one, or
+    /// be the base of a delta.
+    pub fn needs_no_authorization(&self) -> bool {
+        !self.authorized
+    }
+
+    /// Whether the edge has seen no newer response, so that this one may stand for a slow origin's.
+    pub fn is_latest(&self) -> bool {
+        !self.is_superseded
+    }
+
+    /// Whether a 304 to `client` renews it. After a withdrawal, a 304 to a user does not show that
+    /// others have access. Nor does it renew a superseded response: a guest check needs the body.
+    pub fn is_confirmable_by(&self, client: &impl Credentials, is_withdrawn: bool) -> bool {
+        !(is_withdrawn || self.is_superseded) || client.is_anonymous() || self.vary.has_credential()
+    }
+
+    /// Whether the origin is known to send guests `private` with this public body.
+    pub fn expects_private(&self) -> bool {
+        self.has_user_headers
+    }
+
+    /// Whether this gives the same body to no client, and for no time, that `newer` excludes.
+    pub fn is_as_strict_as(&self, newer: &Self) -> bool {
+        self.vary == newer.vary
+            && self.stale_while_revalidate <= newer.stale_while_revalidate
+            && self.stale_if_error <= newer.stale_if_error
+            && self.stale_if_disconnected <= newer.stale_if_disconnected
+            && discriminant(&self.last_resort) == discriminant(&newer.last_resort)
+            && self.audience >= newer.audience
     }
 }
 
 impl<F> StoredHead<F> {
+    /// Whether a `response` to its revalidation needs no new guest check. A server that ignores
+    /// conditions sends the same version again.
+    pub fn proves(&self, response: &HeaderMap) -> bool {
+        self.audience == Audience::Anyone
+            && self.validators.is_same_version(&Validators::from_headers(response))
+    }
+
+    /// Whether any client may get it as the site's error page. A page that always needs validation
+    /// may have been generated for one client.
+    pub fn may_be_error_page(&self) -> bool {
+        let max_use = self.lifetime.max(self.stale_if_error).max(self.stale_if_disconnected);
+        !self.no_cache && !max_use.get().is_zero()
+    }
+
     /// Whether this is HTML of which the origin has said neither that it may be reused, nor that it
     /// differs for scripts.
     #[inline]
@@ -79,9 +143,5 @@ pub fn has_public_ttl<F>(head: &StoredHead<F>, directives: &CacheControl) -> boo
 /// Whether `client` may get the response in place of the one that the origin would send.
 #[inline]
 pub fn admits<F>(head: &StoredHead<F>, client: &impl Credentials, policy: &Policy) -> bool {
-    match head.audience {
-        Audience::Anyone => true,
-        Audience::Anonymous => client.is_guest(policy),
-        Audience::AfterRevalidation => client.is_anonymous(),
-    }
+    head.audience == Audience::Anyone || head.audience.includes(client.classify_client(policy))
 }

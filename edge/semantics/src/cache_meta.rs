@@ -27,7 +27,28 @@ pub enum Audience {
     AfterRevalidation,
 }
 
+/// Where a response may be kept, from the widest to the narrowest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Spread {
+    Anywhere,
+    /// The site forbids the disk, or another edge of the region has it on its own.
+    MemoryOnly,
+    /// It may be for one client, so it goes neither to the disk nor to another edge.
+    ThisEdge,
+}
+
+/// Whether a response is a [last-resort copy](crate::last_resort).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum LastResort {
+    Never,
+    /// It is public, but no rule asked for a copy when it arrived.
+    IfRuleAsks,
+    /// The rule's `last_resort` when it arrived, which is above zero.
+    For(CompactDuration),
+}
+
 /// The shareable metadata of a [`StoredHead`](crate::stored::StoredHead), which dereferences to it.
+/// The fields that decide who gets the response are private: see [`crate::audience`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CacheMeta {
     /// The status of the response.
@@ -41,12 +62,12 @@ pub struct CacheMeta {
     /// Only the verdict sets it; other crates can only narrow it.
     pub(crate) audience: Audience,
     /// The origin sends guests `private` with this body, so it has the caching headers that a user got.
-    pub has_user_headers: bool,
+    pub(crate) has_user_headers: bool,
     /// The edge has seen a newer response that it could not cache, so this one only replaces
     /// failures.
-    pub is_superseded: bool,
+    pub(crate) is_superseded: bool,
     /// The request had `Authorization`, and the response allows sharing (§3.5).
-    pub authorized: bool,
+    pub(crate) authorized: bool,
     /// `must-revalidate`, `proxy-revalidate` or `s-maxage`: neither clients nor the site may allow
     /// stale use (§4.2.4).
     pub must_revalidate: bool,
@@ -60,20 +81,13 @@ pub struct CacheMeta {
     /// How long past its lifetime the response may be served instead of an error (RFC 5861 §4).
     pub stale_if_error: CompactDuration,
     /// The origin or a rule has set `stale_if_error`. Otherwise it is the site's default.
-    pub is_stale_use_stated: bool,
+    pub(crate) is_stale_use_stated: bool,
     /// How long past its lifetime the response may be served if upstream is unreachable (§4.2.4).
     pub stale_if_disconnected: CompactDuration,
-    /// The rule's `last_resort` setting when the response arrived; zero if it is not a last-resort
-    /// copy.
-    pub last_resort: CompactDuration,
-    /// The response qualifies as a last-resort copy, even if no rule asked for one when it arrived.
-    pub fits_last_resort: bool,
+    pub(crate) last_resort: LastResort,
     /// The header edits of site rules, if any matched.
     pub edits: Option<Box<AppliedEdits>>,
-    /// Never written to disk, because the site forbids it or it may be personal.
-    pub memory_only: bool,
-    /// It may be for one client, so it never moves to another edge.
-    pub is_personal: bool,
+    pub(crate) spread: Spread,
     /// A copy of the response at the URL's owner, which may have newer knowledge.
     pub is_hot_copy: bool,
     /// How long the origin took to send it.
@@ -106,6 +120,15 @@ impl CacheMeta {
         self.audience == Audience::AfterRevalidation
     }
 
+    pub fn may_go_to_disk(&self) -> bool {
+        self.spread == Spread::Anywhere
+    }
+
+    /// Whether it may be for one client, so that neither another edge nor a report gets it.
+    pub fn is_personal(&self) -> bool {
+        self.spread == Spread::ThisEdge
+    }
+
     /// Whether the status is 4xx or 5xx.
     pub fn is_error(&self) -> bool {
         self.status.as_u16() >= 400
@@ -130,7 +153,7 @@ impl Hash for CacheMeta {
         let Self { status, lifetime_source, authorized, must_revalidate, no_cache, .. } = self;
         (status, lifetime_source, authorized, must_revalidate, no_cache).hash(state);
         (self.stale_while_revalidate, self.stale_if_error, self.stale_if_disconnected).hash(state);
-        (self.immutable, self.memory_only, self.last_resort, self.fits_last_resort).hash(state);
+        (self.immutable, self.spread, self.last_resort).hash(state);
         (self.audience, self.is_superseded, self.kind, self.delay).hash(state);
         self.vary.names().for_each(|name| name.hash(state));
         self.edits.as_ref().map(|edits| (edits.rule_set, &edits.original)).hash(state);
@@ -152,8 +175,7 @@ mod tests {
             let original = vec![(EXPIRES, vec![HeaderValue::from_static(expires)])];
             let amended = AppliedEdits { rules: Vec::new(), rule_set: 1, original, browser: None };
             hasher.hash_one(CacheMeta {
-                last_resort: CompactDuration::default(),
-                fits_last_resort: false,
+                last_resort: LastResort::Never,
                 status: StatusCode::OK,
                 kind: ContentKind::Page,
                 has_user_headers: false,
@@ -170,8 +192,7 @@ mod tests {
                 stale_if_error: CompactDuration::default(),
                 stale_if_disconnected: CompactDuration::default(),
                 edits: Some(Box::new(amended)),
-                memory_only: false,
-                is_personal: false,
+                spread: Spread::Anywhere,
                 is_hot_copy: false,
                 delay: Delay::default(),
             })

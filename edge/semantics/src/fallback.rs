@@ -1,23 +1,22 @@
 //! Decides whether a cached response may be served instead of a failure (RFC 5861 §4, RFC 9111
 //! §4.2.4).
 
+use std::iter::once_with;
 use std::time::Duration;
 
 use http::{HeaderMap, StatusCode};
 
 use crate::cache_control::RequestDirectives;
-use crate::cache_meta::Audience;
 use crate::content_kind::ContentKind;
 use crate::exchange::ResponseView;
 use crate::freshness::Lifetime;
-use crate::identity::Credentials;
+use crate::identity::{Client, Credentials};
 use crate::policy::Policy;
-use crate::reusable::may_serve_fresh;
 use crate::script_request::{accepts_html, is_from_script};
 use crate::stale_limits::StaleLimits;
 use crate::stored::{StoredHead, requires_revalidation};
 use crate::targeted::EffectiveDirectives;
-use crate::time::{CompactDuration, Now};
+use crate::time::Now;
 
 /// Why a client gets no response from upstream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,8 +59,7 @@ impl FallbackCause {
 /// The client that would get the cached response.
 #[derive(Clone, Copy, Debug)]
 pub struct FallbackClient {
-    /// The narrowest audience that it belongs to.
-    audience: Audience,
+    kind: Client,
     /// It has sent `no-cache`.
     pub refuses_cache: bool,
     /// Its `Accept` names HTML, as that of a health check does not.
@@ -73,15 +71,8 @@ pub struct FallbackClient {
 
 impl FallbackClient {
     pub fn new(request: &HeaderMap, credentials: &impl Credentials, policy: &Policy) -> Self {
-        let audience = if credentials.is_anonymous() {
-            Audience::AfterRevalidation
-        } else if credentials.is_guest(policy) {
-            Audience::Anonymous
-        } else {
-            Audience::Anyone
-        };
         Self {
-            audience,
+            kind: credentials.classify_client(policy),
             refuses_cache: RequestDirectives::from_headers(request).no_cache,
             accepts_html: accepts_html(request),
             is_script: is_from_script(request),
@@ -132,32 +123,61 @@ pub fn permit_fallback<F>(
     policy: &Policy,
     now: Now,
 ) -> Option<FallbackPermit> {
-    if cause == FallbackCause::NeedsErrorPage {
-        return Some(FallbackPermit::Stale);
-    }
+    let mut permits = list_permits(head, cause, conditions, policy, now);
+    permits.next().map(|(permit, _)| permit)
+}
+
+/// Each permit that lets `head` replace `cause` now, with the time until it ends. Requests take the
+/// first, which spares them the evaluation of the rules; reports take all.
+pub fn list_permits<'a, F>(
+    head: &'a StoredHead<F>,
+    cause: FallbackCause,
+    conditions: FallbackConditions<'a>,
+    policy: &Policy,
+    now: Now,
+) -> impl Iterator<Item = (FallbackPermit, Duration)> + use<'a, F> {
+    use FallbackPermit::{LastResort, Stale};
     let is_stated = || head.is_stale_use_stated || (conditions.stale_limit)().is_stated;
-    let needed = find_needed_permit(head, cause, conditions.client, is_stated)?;
-    let is_within = |limit: Duration| !limit.is_zero() && !head.time_left(limit, now).is_zero();
-    let may_be_stale = |limit: CompactDuration| {
-        // A client may have requested the revalidation of a fresh response.
-        let is_fresh = may_serve_fresh(head, now) && !conditions.may_miss_purges;
-        is_fresh
-            || !head.no_cache
-                && (is_within(limit.get().min(policy.stale_max))
-                    || is_within((conditions.stale_limit)().length))
-    };
-    let mut limit = head.stale_if_error;
+    let needed = find_needed_permit(head, cause, conditions.client, is_stated);
+    let may_be_stale =
+        needed == Some(Stale) && !conditions.client.has_other_variant && !head.no_cache;
+    let may_be_copy = needed.is_some() && !cause.is_transient() && head.may_be_last_resort();
+    let mut stored_limit = head.stale_if_error;
     if cause == FallbackCause::Disconnected {
-        limit = limit.max(head.stale_if_disconnected);
+        stored_limit = stored_limit.max(head.stale_if_disconnected);
     }
-    if needed == FallbackPermit::Stale
-        && !conditions.client.has_other_variant
-        && may_be_stale(limit)
-    {
-        return Some(FallbackPermit::Stale);
-    }
-    let is_copy = !cause.is_transient() && head.may_be_last_resort();
-    (is_copy && is_within((conditions.last_resort)())).then_some(FallbackPermit::LastResort)
+    let stored_limit = stored_limit.get().min(policy.stale_max);
+    let grant = move |permit, limit: Duration| {
+        (!limit.is_zero()).then(|| (permit, head.time_left(limit, now)))
+    };
+
+    let error_page = (cause == FallbackCause::NeedsErrorPage).then_some((Stale, Duration::MAX));
+    // A client may have requested the revalidation of a fresh response.
+    let fresh = (may_be_stale && !conditions.may_miss_purges)
+        .then(|| (Stale, head.time_left(Duration::ZERO, now)));
+    let stored = grant(Stale, stored_limit).filter(|_| may_be_stale);
+    let raised = move || may_be_stale.then(|| grant(Stale, (conditions.stale_limit)().length))?;
+    let copy = move || may_be_copy.then(|| grant(LastResort, (conditions.last_resort)()))?;
+    let all =
+        [error_page, fresh, stored].into_iter().chain(once_with(raised)).chain(once_with(copy));
+    all.flatten().filter(|(_, time_left)| !time_left.is_zero())
+}
+
+/// What a cached response is to a client: a row of the table in [`find_needed_permit`].
+#[derive(Clone, Copy, Debug)]
+enum CopyKind {
+    /// It was a hit for this client until it expired, or its stale use is stated.
+    Own,
+    /// Like `Own`, for a user's data. An empty cart with 200 is worse than a 503.
+    OwnDataOfUser,
+    /// Data that the client would never get as a hit.
+    DataOfOthers,
+    DataForGuest,
+    PageForGuest,
+    PageForUser,
+    /// A page without a TTL for a request that does not ask for HTML, such as a health check.
+    UnaskedPageForGuest,
+    UnaskedPageForUser,
 }
 
 /// What `head` needs to replace `cause` for `client`, apart from its age. `LastResort`: only a rule
@@ -168,47 +188,70 @@ fn find_needed_permit<F>(
     client: FallbackClient,
     is_stated: impl Fn() -> bool,
 ) -> Option<FallbackPermit> {
+    const YES: Option<FallbackPermit> = Some(FallbackPermit::Stale);
+    const RULE: Option<FallbackPermit> = Some(FallbackPermit::LastResort);
+    const NO: Option<FallbackPermit> = None;
     let has_no_answer = matches!(cause, FallbackCause::Disconnected | FallbackCause::Incomplete);
-    let is_admitted = head.audience <= client.audience;
-    let is_guest = client.audience != Audience::Anyone;
-    let had_ttl = !head.needs_own_fetch();
-    if client.refuses_cache && !has_no_answer || head.is_error() && !is_admitted {
+    if client.refuses_cache && !has_no_answer {
+        return None;
+    }
+    if head.is_error() && !head.audience.includes(client.kind) {
         return None;
     }
     // The origin has not failed. It expects to see each request, or sends something else by now.
     let is_passed_by = client.is_script && head.is_only_for_navigations();
-    if cause.is_transient() && (!had_ttl || head.is_superseded || is_passed_by) {
+    if cause.is_transient() && (head.needs_own_fetch() || head.is_superseded || is_passed_by) {
         return None;
     }
+    let [transient, disconnected, outage, unavailable, server_error] =
+        match classify_copy(head, client, is_stated) {
+            CopyKind::Own => [YES, YES, YES, YES, YES],
+            CopyKind::OwnDataOfUser => [YES, YES, NO, NO, NO],
+            CopyKind::DataOfOthers => [NO, NO, NO, NO, NO],
+            CopyKind::DataForGuest => [NO, YES, RULE, RULE, RULE],
+            CopyKind::PageForGuest => [NO, YES, YES, YES, RULE],
+            CopyKind::PageForUser => [NO, YES, YES, RULE, NO],
+            CopyKind::UnaskedPageForGuest => [NO, RULE, RULE, RULE, RULE],
+            CopyKind::UnaskedPageForUser => [NO, RULE, RULE, RULE, NO],
+        };
+    match cause {
+        FallbackCause::Slow | FallbackCause::Incomplete => transient,
+        FallbackCause::Disconnected => disconnected,
+        FallbackCause::Outage => outage,
+        FallbackCause::Unavailable => unavailable,
+        FallbackCause::ServerError => server_error,
+        FallbackCause::NeedsErrorPage => None, // it needs no permit
+    }
+}
+
+fn classify_copy<F>(
+    head: &StoredHead<F>,
+    client: FallbackClient,
+    is_stated: impl Fn() -> bool,
+) -> CopyKind {
+    let is_admitted = head.audience.includes(client.kind);
     let is_own = is_admitted && !client.has_other_variant;
-    if is_own && is_stated() {
-        return Some(FallbackPermit::Stale);
-    }
+    let is_guest = client.kind.is_guest();
     let is_data = head.kind == ContentKind::Other;
-    // An empty cart with 200 is worse than a 503.
-    if is_data && !(is_guest && is_admitted) {
-        let has_no_error = has_no_answer || cause == FallbackCause::Slow;
-        return (is_own && has_no_error).then_some(FallbackPermit::Stale);
+    let had_ttl = !head.needs_own_fetch();
+    // `is_stated` may evaluate rules, so it comes last.
+    if is_own && (had_ttl && (is_guest || !is_data) || is_stated()) {
+        return CopyKind::Own;
     }
-    if is_own && had_ttl {
-        return Some(FallbackPermit::Stale);
+    if is_data {
+        return match (is_guest && is_admitted, is_own) {
+            (true, _) => CopyKind::DataForGuest,
+            (false, true) => CopyKind::OwnDataOfUser,
+            (false, false) => CopyKind::DataOfOthers,
+        };
     }
-    let is_default = match cause {
-        FallbackCause::Disconnected => true,
-        FallbackCause::Outage => !is_data,
-        FallbackCause::Unavailable => !is_data && is_guest,
-        FallbackCause::ServerError if is_guest => false,
-        FallbackCause::ServerError
-        | FallbackCause::Slow
-        | FallbackCause::Incomplete
-        | FallbackCause::NeedsErrorPage => return None,
-    };
-    let may_be_health_check = head.kind == ContentKind::Page && !had_ttl && !client.accepts_html;
-    Some(if is_default && !may_be_health_check {
-        FallbackPermit::Stale
-    } else {
-        FallbackPermit::LastResort
-    })
+    let is_unasked = head.kind == ContentKind::Page && !had_ttl && !client.accepts_html;
+    match (is_unasked, is_guest) {
+        (false, true) => CopyKind::PageForGuest,
+        (false, false) => CopyKind::PageForUser,
+        (true, true) => CopyKind::UnaskedPageForGuest,
+        (true, false) => CopyKind::UnaskedPageForUser,
+    }
 }
 
 /// How long past its lifetime `head` could replace `cause`, had it arrived under `policy`.
@@ -235,6 +278,7 @@ pub fn compute_stale_limit<F>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cache_meta::LastResort;
     use crate::fixtures::{at, browser, headers, identify, secs, store};
 
     #[test]
@@ -280,7 +324,7 @@ mod tests {
         for row @ (directives, failure, may_miss_purges, last_resort, second, want) in rows {
             let response = format!("Cache-Control: {directives}\nETag: \"a\"");
             let mut head = store(&response, &policy).unwrap();
-            head.last_resort = secs(1).into();
+            head.last_resort = LastResort::For(secs(1).into());
             let conditions = FallbackConditions {
                 may_miss_purges,
                 client: browser(),

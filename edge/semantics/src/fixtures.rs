@@ -10,7 +10,7 @@ use crate::exchange::{ExchangeTimes, ResponseView};
 use crate::fallback::FallbackClient;
 use crate::identity::{ClientIdentity, Credential, is_credential_header};
 use crate::policy::Policy;
-use crate::storable::NotStorable;
+use crate::storable::NotStored;
 use crate::stored::StoredHead;
 use crate::time::Now;
 use crate::update::Update;
@@ -56,7 +56,7 @@ pub(crate) fn headers(text: &str) -> HeaderMap {
 }
 
 /// Stores a 200 to a plain GET that arrives at second 0.
-pub(crate) fn store(response: &str, policy: &Policy) -> Result<StoredHead, NotStorable> {
+pub(crate) fn store(response: &str, policy: &Policy) -> Result<StoredHead, NotStored> {
     store_for("", 200, response, policy)
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn store_for(
     status: u16,
     response: &str,
     policy: &Policy,
-) -> Result<StoredHead, NotStorable> {
+) -> Result<StoredHead, NotStored> {
     let status = StatusCode::from_u16(status).unwrap();
     let response = ResponseView { status, headers: &headers(response) };
     build_head(&headers(request), Source::Get, &response, policy, &exchange_at(0))
@@ -79,7 +79,7 @@ pub(crate) fn update(
     not_modified: &str,
     policy: &Policy,
     second: u64,
-) -> Result<StoredHead, NotStorable> {
+) -> Result<StoredHead, NotStored> {
     update_with(old, &headers(request), &headers(not_modified), policy, &exchange_at(second))
 }
 
@@ -89,7 +89,7 @@ pub(crate) fn update_with(
     not_modified: &HeaderMap,
     policy: &Policy,
     times: &ExchangeTimes,
-) -> Result<StoredHead, NotStorable> {
+) -> Result<StoredHead, NotStored> {
     let update = Update::merge(old, request, not_modified, policy.language);
     build_head(request, Source::Update(&update), &update.view(), policy, times)
 }
@@ -101,7 +101,7 @@ pub(crate) fn build_head(
     response: &ResponseView<'_>,
     policy: &Policy,
     times: &ExchangeTimes,
-) -> Result<StoredHead, NotStorable> {
+) -> Result<StoredHead, NotStored> {
     let identity = &ClientIdentity::default();
     let request =
         Request { headers, identity, keeps_codings: false, has_site_authorization: false };

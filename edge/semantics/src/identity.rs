@@ -5,7 +5,7 @@ use http::header::{self, AUTHORIZATION, COOKIE};
 
 use crate::claims::{Claim, classify_claim};
 use crate::policy::Policy;
-use crate::storable::NotStorable;
+use crate::storable::NotStored;
 
 /// Parts of header names that carry credentials, as in `X-Api-Key` and `Remote-User`.
 const CREDENTIAL_WORDS: [&str; 12] = [
@@ -66,6 +66,26 @@ fn has_credential_word(name: &str) -> bool {
     name.ends_with("-api") || CREDENTIAL_WORDS.iter().any(|word| name.contains(word))
 }
 
+/// Who is asking, by the credentials that are not in the cache key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Client {
+    /// It has none.
+    Anonymous,
+    /// It has cookies, but the site has `serve_with_cookies`.
+    Guest,
+    /// It has cookies, of which any may be a login.
+    CookiesOnly,
+    /// It has another credential, such as `Authorization`.
+    User,
+}
+
+impl Client {
+    /// Whether the site lets it share what anonymous clients get.
+    pub fn is_guest(self) -> bool {
+        matches!(self, Self::Anonymous | Self::Guest)
+    }
+}
+
 /// The credentials of a request that are not in its cache key. A hit reads them from the request
 /// only if it has to; everything else has an [`ClientIdentity`].
 pub trait Credentials {
@@ -80,10 +100,23 @@ pub trait Credentials {
         !self.has_unkeyed_header() && !self.has_unkeyed_cookie()
     }
 
-    /// Whether the site lets the client share what anonymous clients get.
+    #[inline]
+    fn classify_client(&self, policy: &Policy) -> Client {
+        if self.has_unkeyed_header() {
+            Client::User
+        } else if !self.has_unkeyed_cookie() {
+            Client::Anonymous
+        } else if policy.serve_with_cookies {
+            Client::Guest
+        } else {
+            Client::CookiesOnly
+        }
+    }
+
+    /// See [`Client::is_guest`].
     #[inline]
     fn is_guest(&self, policy: &Policy) -> bool {
-        !self.has_unkeyed_header() && (policy.serve_with_cookies || !self.has_unkeyed_cookie())
+        self.classify_client(policy).is_guest()
     }
 }
 
@@ -190,13 +223,13 @@ impl ClientIdentity {
     }
 
     /// Why a response that may be personal is not cached. `None`: the request is anonymous.
-    pub fn find_rejection(&self) -> Option<NotStorable> {
+    pub fn find_rejection(&self) -> Option<NotStored> {
         if self.unkeyed.contains(&COOKIE) {
-            Some(NotStorable::Cookie)
+            Some(NotStored::Cookie)
         } else if self.unkeyed.contains(&AUTHORIZATION) {
-            Some(NotStorable::Authorization)
+            Some(NotStored::Authorization)
         } else {
-            (!self.is_anonymous()).then_some(NotStorable::IdentityHeader)
+            (!self.is_anonymous()).then_some(NotStored::IdentityHeader)
         }
     }
 }

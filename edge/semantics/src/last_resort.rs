@@ -4,18 +4,40 @@ use std::time::Duration;
 
 use http::StatusCode;
 
+use crate::cache_meta::LastResort;
 use crate::stored::StoredHead;
-use crate::time::{CompactDuration, Now};
+use crate::time::Now;
+
+impl LastResort {
+    /// `limit` is the `last_resort` of the rules; zero if there is none.
+    pub fn new(is_public: bool, limit: Duration) -> Self {
+        if !limit.is_zero() {
+            Self::For(limit.into())
+        } else if is_public {
+            Self::IfRuleAsks
+        } else {
+            Self::Never
+        }
+    }
+}
 
 impl<F> StoredHead<F> {
+    /// How long past its lifetime the response was accepted as a last-resort copy.
+    pub fn last_resort_limit(&self) -> Duration {
+        match self.last_resort {
+            LastResort::Never | LastResort::IfRuleAsks => Duration::ZERO,
+            LastResort::For(limit) => limit.get(),
+        }
+    }
+
     /// Whether the response was accepted as a last-resort copy.
     pub fn has_last_resort(&self) -> bool {
-        self.last_resort != CompactDuration::default()
+        matches!(self.last_resort, LastResort::For(_))
     }
 
     /// Whether the response is a last-resort copy if the current rules ask for one.
     pub fn may_be_last_resort(&self) -> bool {
-        self.fits_last_resort || self.has_last_resort()
+        self.last_resort != LastResort::Never
     }
 
     /// Whether the response is usable only as a last-resort copy: it needs validation, but has no

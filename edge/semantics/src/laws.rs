@@ -17,7 +17,7 @@ use crate::fixtures::{START, at, build_head, secs, update_with, wall};
 use crate::freshness::LifetimeSource;
 use crate::policy::Policy;
 use crate::ranges::{RangeSelection, select_ranges};
-use crate::storable::NotStorable;
+use crate::storable::NotStored;
 use crate::stored::StoredHead;
 use crate::structured::{BareItem, Parser};
 use crate::time::Now;
@@ -175,7 +175,7 @@ fn stored(
     response: &HeaderMap,
     policy: &Policy,
     delay: u64,
-) -> Result<StoredHead, NotStorable> {
+) -> Result<StoredHead, NotStored> {
     let times = ExchangeTimes { sent: at(10 - delay), received: at(10), is_age_reliable: false };
     build_head(request, Source::Get, &ResponseView { status, headers: response }, policy, &times)
 }
@@ -302,7 +302,7 @@ proptest! {
             response.append("cache-control", value);
         }
         let outcome = stored(&HeaderMap::new(), StatusCode::OK, &response, &policy, delay);
-        prop_assert!(matches!(outcome, Err(NotStorable::NoStore | NotStorable::Private)));
+        prop_assert!(matches!(outcome, Err(NotStored::NoStore | NotStored::Private)));
     }
 
     #[test]

@@ -11,7 +11,6 @@ use crate::policy::Policy;
 use crate::stale_limits::{StaleLimits, may_stand_in};
 use crate::stored::StoredHead;
 use crate::targeted::EffectiveDirectives;
-use crate::time::CompactDuration;
 
 /// Restricts `head`, whose origin sent `headers`. `None`: it must not be used at all.
 pub fn migrate_head<F>(
@@ -60,8 +59,7 @@ impl<F> StoredHead<F> {
     /// no `ETag`, and a date could be that of a guest's placeholder too.
     pub(crate) fn require_guest(&mut self) -> Option<()> {
         self.validators.etag.as_ref()?;
-        self.require_validation();
-        self.last_resort = CompactDuration::default();
+        self.withhold();
         self.audience = Audience::AfterRevalidation;
         Some(())
     }

@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //! - A restored head selects, ages and decides like the original.
-//! - A head that [`crate::verdict`] has marked as `memory_only` is never persisted.
+//! - A head that [`crate::verdict`] keeps in memory is never persisted.
 //!
 //! Callers persist the headers as text, and pass the time since the response arrived. This struct
 //! never changes: a new format needs a new struct, and the caller tracks which one it has.
@@ -15,7 +15,7 @@ use http::StatusCode;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
 
-use crate::cache_meta::{Audience, CacheMeta, Delay};
+use crate::cache_meta::{Audience, CacheMeta, Delay, LastResort, Spread};
 use crate::content_kind::ContentKind;
 use crate::freshness::LifetimeSource;
 use crate::header_edits::{AppliedEdits, BrowserLifetime};
@@ -66,6 +66,40 @@ pub struct PersistedHead {
     amended: Option<PersistedEdits>,
 }
 
+/// The state of a head that its headers do not show, for disk records and for siblings. It is only
+/// for copying: [`crate::audience`] and [`crate::fallback`] decide what it means.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HeadFlags {
+    pub audience: Audience,
+    pub last_resort: LastResort,
+    pub is_superseded: bool,
+    pub has_user_headers: bool,
+    pub is_stale_use_stated: bool,
+}
+
+impl HeadFlags {
+    pub fn from_head(head: &CacheMeta) -> Self {
+        let CacheMeta {
+            audience,
+            last_resort,
+            is_superseded,
+            has_user_headers,
+            is_stale_use_stated,
+            ..
+        } = *head;
+        Self { audience, last_resort, is_superseded, has_user_headers, is_stale_use_stated }
+    }
+
+    /// Sets them in `head`, whose audience can only narrow.
+    pub fn restore(self, head: &mut CacheMeta) {
+        head.limit_audience(self.audience);
+        head.last_resort = self.last_resort;
+        head.is_superseded = self.is_superseded;
+        head.has_user_headers = self.has_user_headers;
+        head.is_stale_use_stated = self.is_stale_use_stated;
+    }
+}
+
 /// The header edits of site rules.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct PersistedEdits {
@@ -78,7 +112,7 @@ struct PersistedEdits {
 impl PersistedHead {
     /// Converts a head for persisting. `None` if the response must stay in memory.
     pub fn from_head<F>(head: &StoredHead<F>) -> Option<Self> {
-        if head.memory_only {
+        if !head.may_go_to_disk() {
             return None;
         }
         let (request, response) = head.vary.to_headers();
@@ -125,7 +159,7 @@ impl PersistedHead {
             vary: Vary::from_headers(&parse_lines(request)?, &parse_lines(response)?, language)
                 .ok()?,
             lifetime_source: *SOURCES.get(usize::from(self.lifetime_from))?,
-            // Callers persist these next to this struct, like `last_resort` and `fits_last_resort`.
+            // Callers persist these next to this struct: see `HeadFlags`.
             audience: Audience::AfterRevalidation,
             kind: ContentKind::Other,
             has_user_headers: false,
@@ -138,11 +172,9 @@ impl PersistedHead {
             stale_while_revalidate: from_nanos(self.stale_while_revalidate),
             stale_if_error: from_nanos(self.stale_if_error),
             stale_if_disconnected: from_nanos(self.stale_if_disconnected),
-            last_resort: CompactDuration::default(),
-            fits_last_resort: false,
+            last_resort: LastResort::Never,
             edits,
-            memory_only: false,
-            is_personal: false,
+            spread: Spread::Anywhere,
             is_hot_copy: false,
             delay: Delay::default(),
         };
@@ -275,7 +307,7 @@ mod tests {
         {
             let mut head = store(response, &policy).unwrap();
             // Not in `PersistedHead`.
-            head.fits_last_resort = false;
+            head.last_resort = LastResort::Never;
             head.kind = ContentKind::Other;
             head.is_stale_use_stated = false;
             for seconds in [0, 30, 100] {

@@ -157,7 +157,7 @@ mod tests {
     use super::*;
     use crate::fixtures::{at, secs, store, store_for, update};
     use crate::freshness::LifetimeSource;
-    use crate::storable::NotStorable;
+    use crate::storable::NotStored;
 
     const SECOND: Duration = Duration::from_secs(1);
 
@@ -215,12 +215,12 @@ mod tests {
         };
         let rows = [
             // response, without and with `lift_restrictions`
-            ("Cache-Control: no-store", Err(NotStorable::NoStore), Ok(())),
-            ("Cache-Control: private", Err(NotStorable::Private), Ok(())),
-            ("CDN-Cache-Control: no-store", Err(NotStorable::NoStore), Ok(())),
+            ("Cache-Control: no-store", Err(NotStored::NoStore), Ok(())),
+            ("Cache-Control: private", Err(NotStored::Private), Ok(())),
+            ("CDN-Cache-Control: no-store", Err(NotStored::NoStore), Ok(())),
             ("Cache-Control: private=\"x-a\"", Ok(()), Ok(())),
-            ("Set-Cookie: a=b", Err(NotStorable::SetCookie), Err(NotStorable::SetCookie)),
-            ("Vary: *", Err(NotStorable::VaryAny), Err(NotStorable::VaryAny)),
+            ("Set-Cookie: a=b", Err(NotStored::SetCookie), Err(NotStored::SetCookie)),
+            ("Vary: *", Err(NotStored::VaryAny), Err(NotStored::VaryAny)),
         ];
         for (response, received, lift_restrictions) in rows {
             assert_eq!(store(response, &for_a_minute()).map(drop), received, "{response}");
@@ -228,7 +228,7 @@ mod tests {
         }
         // Rules never share a response to a request with credentials.
         let with_credentials = store_for("Authorization: x", 200, "", &lifted).map(drop);
-        assert_eq!(with_credentials, Err(NotStorable::Authorization));
+        assert_eq!(with_credentials, Err(NotStored::Authorization));
         let no_cache = "Cache-Control: no-cache\nETag: \"a\"";
         assert!(store(no_cache, &for_a_minute()).unwrap().no_cache);
         assert!(!store(no_cache, &lifted).unwrap().no_cache);
@@ -264,9 +264,9 @@ mod tests {
     fn bypass_rules_prevent_storing_and_reuse() {
         let bypass = ruled(RuleOverrides { bypass: true, ..RuleOverrides::default() });
         let refused = store("Cache-Control: max-age=60", &bypass).map(drop);
-        assert_eq!(refused, Err(NotStorable::Rule));
+        assert_eq!(refused, Err(NotStored::Rule));
         let head = store("Cache-Control: max-age=60\nETag: \"a\"", &Policy::cdn()).unwrap();
         let updated = update(&head, "", "ETag: \"a\"", &bypass, 70);
-        assert_eq!(updated.map(drop), Err(NotStorable::Rule));
+        assert_eq!(updated.map(drop), Err(NotStored::Rule));
     }
 }

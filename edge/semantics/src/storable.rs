@@ -15,7 +15,7 @@ use crate::policy::Policy;
 
 /// Why a response is not stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum NotStorable {
+pub enum NotStored {
     /// A site rule forbids it.
     Rule,
     /// The request was not a GET.
@@ -50,15 +50,44 @@ pub enum NotStorable {
     VaryByEdge,
     /// HTML without a stated TTL that a script has requested. It may be only a part of the page.
     Script,
-    /// An owner or a shield has marked it for one client.
+    /// An owner or a shield has marked it for one client, or its request could share no fetch.
     NotShared,
     /// No lifetime, no basis for a heuristic, and no validator.
     NoLifetime,
     /// Needs validation before reuse, but has no validator.
     NoValidator,
+    /// The body exceeds `cache.max_body` or `cache.in_flight`.
+    MaxBody,
+    /// No memory is available for the body now (`cache.in_flight`, `memory.limit`).
+    NoMemory,
+    /// It is an error, and a cached response can be served instead.
+    ServerError,
+    /// It came through a shield that did not report which purges it had applied.
+    UnknownAge,
+    /// It is a shield's last-resort copy.
+    LastResort,
+    /// The body was cut off.
+    Incomplete,
 }
 
-impl NotStorable {
+/// A group of reasons that have the same remedy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// A TTL or `last_resort` would cache the response.
+    NoTtl,
+    Status,
+    /// A guest's response may be cached.
+    Credentials,
+    SetCookie,
+    /// The next transfer may succeed.
+    Transfer,
+    /// The response was not the origin's current one.
+    Upstream,
+    /// No seed and no advice helps.
+    Other,
+}
+
+impl NotStored {
     /// The token for `Cache-Status`, the metric label and the log.
     pub fn token(self) -> &'static str {
         match self {
@@ -82,17 +111,50 @@ impl NotStorable {
             Self::NotShared => "not-shared",
             Self::NoLifetime => "no-lifetime",
             Self::NoValidator => "no-validator",
+            Self::MaxBody => "max-body",
+            Self::NoMemory => "no-room",
+            Self::ServerError => "server-error",
+            Self::UnknownAge => "unknown-fill",
+            Self::LastResort => "last-resort",
+            Self::Incomplete => "incomplete",
+        }
+    }
+
+    /// What the reason says about the next response for the URL.
+    pub fn classify(self) -> Obstacle {
+        match self {
+            Self::NoLifetime | Self::NoValidator => Obstacle::NoTtl,
+            Self::Status => Obstacle::Status,
+            Self::Cookie | Self::IdentityHeader => Obstacle::Credentials,
+            Self::SetCookie => Obstacle::SetCookie,
+            Self::NoMemory | Self::Incomplete => Obstacle::Transfer,
+            Self::ServerError | Self::UnknownAge | Self::LastResort => Obstacle::Upstream,
+            Self::Rule
+            | Self::Method
+            | Self::Partial
+            | Self::MustUnderstand
+            | Self::NoStore
+            | Self::RequestNoStore
+            | Self::Private
+            | Self::Authorization
+            | Self::Coding
+            | Self::RequestError
+            | Self::VaryAny
+            | Self::VaryByEdge
+            | Self::Script
+            | Self::NotShared
+            | Self::MaxBody => Obstacle::Other,
         }
     }
 }
 
-impl fmt::Display for NotStorable {
+impl fmt::Display for NotStored {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.token())
     }
 }
 
-impl std::error::Error for NotStorable {}
+impl std::error::Error for NotStored {}
 
 /// Checks everything that forbids storing `response`, except its lifetime. `directives` are the
 /// effective directives, and `authorized` is whether §3.5 applies.
@@ -102,25 +164,25 @@ pub(crate) fn check_storable(
     response: &ResponseView<'_>,
     directives: &CacheControl,
     policy: &Policy,
-) -> Result<(), NotStorable> {
+) -> Result<(), NotStored> {
     if policy.overrides.bypass {
-        return Err(NotStorable::Rule);
+        return Err(NotStored::Rule);
     }
     if policy.honour_client_directives && RequestDirectives::from_headers(request).no_store {
-        return Err(NotStorable::RequestNoStore);
+        return Err(NotStored::RequestNoStore);
     }
     match response.status {
-        StatusCode::PARTIAL_CONTENT => return Err(NotStorable::Partial),
-        StatusCode::NOT_MODIFIED => return Err(NotStorable::Status),
+        StatusCode::PARTIAL_CONTENT => return Err(NotStored::Partial),
+        StatusCode::NOT_MODIFIED => return Err(NotStored::Status),
         status if status.as_u16() < 200 || status.as_u16() > 599 => {
-            return Err(NotStorable::Status);
+            return Err(NotStored::Status);
         }
         status
             if is_request_error(status)
                 && !policy.store_request_errors
                 && policy.negative.lifetime(status).is_none() =>
         {
-            return Err(NotStorable::RequestError);
+            return Err(NotStored::RequestError);
         }
         _ => {}
     }
@@ -128,7 +190,7 @@ pub(crate) fn check_storable(
     let sets_cookie =
         has_header(response.headers, &SET_COOKIE) && !is_withheld(&SET_COOKIE, directives);
     if sets_cookie && !policy.store_set_cookie {
-        return Err(NotStorable::SetCookie);
+        return Err(NotStored::SetCookie);
     }
     Ok(())
 }
@@ -138,14 +200,14 @@ pub(crate) fn check_directives(
     directives: &CacheControl,
     status: StatusCode,
     authorized: bool,
-) -> Result<(), NotStorable> {
+) -> Result<(), NotStored> {
     let understood = is_understood(status);
     match () {
-        () if directives.must_understand && !understood => Err(NotStorable::MustUnderstand),
+        () if directives.must_understand && !understood => Err(NotStored::MustUnderstand),
         // §5.2.2.3: a cache that implements the status ignores the no-store meant for others.
-        () if directives.no_store && !directives.must_understand => Err(NotStorable::NoStore),
-        () if directives.private.is_unqualified() => Err(NotStorable::Private),
-        () if authorized && !directives.shareable => Err(NotStorable::Authorization),
+        () if directives.no_store && !directives.must_understand => Err(NotStored::NoStore),
+        () if directives.private.is_unqualified() => Err(NotStored::Private),
+        () if authorized && !directives.shareable => Err(NotStored::Authorization),
         () => Ok(()),
     }
 }
@@ -180,13 +242,13 @@ mod tests {
     use crate::policy::NegativeTtls;
     use crate::stored::StoredHead;
 
-    fn why(outcome: Result<StoredHead, NotStorable>) -> Result<(), NotStorable> {
+    fn why(outcome: Result<StoredHead, NotStored>) -> Result<(), NotStored> {
         outcome.map(|_head| ())
     }
 
     #[test]
     fn prohibitions_count_before_lifetimes() {
-        use NotStorable::{
+        use NotStored::{
             MustUnderstand, NoLifetime, NoStore, NoValidator, Private, SetCookie, VaryAny,
         };
         let rows = [
@@ -228,7 +290,7 @@ mod tests {
     fn cdn_profile_does_not_store_provoked_errors() {
         for status in [400, 408, 411, 413, 415, 416, 417, 421, 426, 428, 429, 431] {
             let outcome = store_for("", status, "Cache-Control: max-age=60", &Policy::cdn());
-            assert_eq!(why(outcome), Err(NotStorable::RequestError), "{status}");
+            assert_eq!(why(outcome), Err(NotStored::RequestError), "{status}");
             let outcome = store_for("", status, "Cache-Control: max-age=60", &Policy::rfc());
             assert_eq!(why(outcome), Ok(()), "{status}: RFC 9111 §3 allows it");
         }
@@ -244,16 +306,16 @@ mod tests {
             // status, with max-age, with Last-Modified only, with Last-Modified and public
             (200, Ok(()), Ok(()), Ok(())),
             (404, Ok(()), Ok(()), Ok(())),
-            (302, Ok(()), Err(NotStorable::Status), Ok(())),
-            (503, Ok(()), Err(NotStorable::Status), Ok(())),
-            (299, Ok(()), Err(NotStorable::Status), Ok(())), // unknown: §3 does not ask for more
-            (599, Ok(()), Err(NotStorable::Status), Ok(())),
-            (206, Err(NotStorable::Partial), Err(NotStorable::Partial), Err(NotStorable::Partial)),
-            (304, Err(NotStorable::Status), Err(NotStorable::Status), Err(NotStorable::Status)),
-            (100, Err(NotStorable::Status), Err(NotStorable::Status), Err(NotStorable::Status)),
-            (103, Err(NotStorable::Status), Err(NotStorable::Status), Err(NotStorable::Status)),
-            (600, Err(NotStorable::Status), Err(NotStorable::Status), Err(NotStorable::Status)),
-            (999, Err(NotStorable::Status), Err(NotStorable::Status), Err(NotStorable::Status)),
+            (302, Ok(()), Err(NotStored::Status), Ok(())),
+            (503, Ok(()), Err(NotStored::Status), Ok(())),
+            (299, Ok(()), Err(NotStored::Status), Ok(())), // unknown: §3 does not ask for more
+            (599, Ok(()), Err(NotStored::Status), Ok(())),
+            (206, Err(NotStored::Partial), Err(NotStored::Partial), Err(NotStored::Partial)),
+            (304, Err(NotStored::Status), Err(NotStored::Status), Err(NotStored::Status)),
+            (100, Err(NotStored::Status), Err(NotStored::Status), Err(NotStored::Status)),
+            (103, Err(NotStored::Status), Err(NotStored::Status), Err(NotStored::Status)),
+            (600, Err(NotStored::Status), Err(NotStored::Status), Err(NotStored::Status)),
+            (999, Err(NotStored::Status), Err(NotStored::Status), Err(NotStored::Status)),
         ];
         for (status, stated, modified, public) in rows {
             for policy in [Policy::cdn(), Policy::rfc()] {
@@ -270,19 +332,16 @@ mod tests {
     #[test]
     fn authorized_responses_need_permission_to_be_shared() {
         let rows = [
-            ("Cache-Control: max-age=60", Err(NotStorable::Authorization)),
-            ("Cache-Control: max-age=60, proxy-revalidate", Err(NotStorable::Authorization)),
+            ("Cache-Control: max-age=60", Err(NotStored::Authorization)),
+            ("Cache-Control: max-age=60, proxy-revalidate", Err(NotStored::Authorization)),
             ("Cache-Control: max-age=60, public", Ok(())),
             ("Cache-Control: max-age=60, must-revalidate", Ok(())),
             ("Cache-Control: s-maxage=60", Ok(())),
-            ("Cache-Control: foo must-revalidate, max-age=60", Err(NotStorable::Authorization)),
-            ("Cache-Control: foo s-maxage=60, max-age=60", Err(NotStorable::Authorization)),
-            ("Cache-Control: public, private, max-age=60", Err(NotStorable::Private)),
+            ("Cache-Control: foo must-revalidate, max-age=60", Err(NotStored::Authorization)),
+            ("Cache-Control: foo s-maxage=60, max-age=60", Err(NotStored::Authorization)),
+            ("Cache-Control: public, private, max-age=60", Err(NotStored::Private)),
             ("CDN-Cache-Control: max-age=60, public", Ok(())),
-            (
-                "CDN-Cache-Control: max-age=60\nCache-Control: public",
-                Err(NotStorable::Authorization),
-            ),
+            ("CDN-Cache-Control: max-age=60\nCache-Control: public", Err(NotStored::Authorization)),
         ];
         for (response, want) in rows {
             let outcome = store_for("Authorization: Basic eA==", 200, response, &Policy::rfc());
@@ -297,16 +356,16 @@ mod tests {
         let outcome =
             |policy: &Policy| why(store_for(request, 200, "Cache-Control: max-age=60", policy));
         assert_eq!(outcome(&Policy::cdn()), Ok(()));
-        assert_eq!(outcome(&obeying), Err(NotStorable::RequestNoStore));
+        assert_eq!(outcome(&obeying), Err(NotStored::RequestNoStore));
     }
 
     #[test]
     fn site_lifetimes_apply_to_errors_without_their_own() {
-        use NotStorable::{Authorization, NoStore, NoValidator, Private, SetCookie, Status};
+        use NotStored::{Authorization, NoStore, NoValidator, Private, SetCookie, Status};
         let rows = [
             // status, response, in `cdn`, in `rfc`
             (503, "", Ok(1), Err(Status)),
-            (404, "", Ok(3), Err(NotStorable::NoLifetime)),
+            (404, "", Ok(3), Err(NotStored::NoLifetime)),
             (404, "Last-Modified: @-600", Err(Status), Ok(60)), // a ground for a heuristic
             (503, "Last-Modified: @-600", Err(Status), Err(Status)),
             (403, "", Err(Status), Err(Status)),
@@ -316,7 +375,7 @@ mod tests {
             (503, "Cache-Control: no-store", Err(NoStore), Err(NoStore)),
             (503, "Cache-Control: private", Err(Private), Err(Private)),
             (503, "Cache-Control: no-cache", Err(Status), Err(Status)),
-            (404, "Set-Cookie: a=b", Err(SetCookie), Err(NotStorable::NoLifetime)),
+            (404, "Set-Cookie: a=b", Err(SetCookie), Err(NotStored::NoLifetime)),
         ];
         let negative = NegativeTtls::new([(404, 404, secs(3)), (500, 599, secs(1))]);
         let site = Policy { negative, ..Policy::cdn() };

@@ -14,7 +14,7 @@ use http::header::{AGE, DATE, HeaderMap, SET_COOKIE};
 
 use crate::age;
 use crate::cache_control::CacheControl;
-use crate::cache_meta::{Audience, CacheMeta, Delay};
+use crate::cache_meta::{Audience, CacheMeta, Delay, LastResort, Spread};
 use crate::content_kind::ContentKind;
 use crate::date;
 use crate::exchange::{ExchangeTimes, RequestView, ResponseView};
@@ -25,7 +25,7 @@ use crate::list;
 use crate::lookup::has_header;
 use crate::policy::Policy;
 use crate::stale_limits::StaleLimits;
-use crate::storable::NotStorable;
+use crate::storable::NotStored;
 use crate::targeted::EffectiveDirectives;
 use crate::time::{CompactDuration, Now};
 use crate::validate::{self, Precondition, Validators};
@@ -137,10 +137,30 @@ impl<F> StoredHead<F> {
         }
     }
 
+    /// Ends the lifetime now. Stale use stays allowed.
+    pub fn end_lifetime(&mut self, now: Now) {
+        self.lifetime = self.lifetime.min(self.current_age(now).into());
+    }
+
+    /// Leaves the response only for failures, because the origin has sent a newer one.
+    pub fn supersede(&mut self, now: Now) {
+        self.end_lifetime(now);
+        self.stale_while_revalidate = CompactDuration::default();
+        self.is_superseded = true;
+    }
+
+    /// Forbids every use without validation, also as a last-resort copy.
+    pub fn withhold(&mut self) {
+        self.require_validation();
+        self.last_resort = LastResort::Never;
+    }
+
     /// Requires validation before every use.
     pub fn require_validation(&mut self) {
         self.no_cache = true;
-        self.fits_last_resort = false;
+        if self.last_resort == LastResort::IfRuleAsks {
+            self.last_resort = LastResort::Never;
+        }
         self.stale_while_revalidate = CompactDuration::default();
         self.stale_if_error = CompactDuration::default();
         self.stale_if_disconnected = CompactDuration::default();
@@ -185,6 +205,13 @@ impl DraftHead {
         let headers = changed.as_ref().unwrap_or(response.headers);
         let is_personal =
             request.authorized || request.vary.has_credential() || has_header(headers, &SET_COOKIE);
+        let spread = if is_personal {
+            Spread::ThisEdge
+        } else if policy.overrides.memory_only {
+            Spread::MemoryOnly
+        } else {
+            Spread::Anywhere
+        };
         let meta = CacheMeta {
             status: response.status,
             kind: ContentKind::from_headers(response.headers),
@@ -201,11 +228,9 @@ impl DraftHead {
             stale_if_error: stale.if_error.into(),
             is_stale_use_stated: stale.is_stated,
             stale_if_disconnected: stale.if_disconnected.into(),
-            last_resort: CompactDuration::default(),
-            fits_last_resort: false,
+            last_resort: LastResort::Never,
             edits: None,
-            memory_only: is_personal || policy.overrides.memory_only,
-            is_personal,
+            spread,
             is_hot_copy: false,
             delay: Delay::new(times.received.mono.saturating_duration_since(times.sent.mono)),
         };
@@ -224,28 +249,28 @@ impl DraftHead {
         &self,
         directives: &CacheControl,
         policy: &Policy,
-    ) -> Result<(), NotStorable> {
+    ) -> Result<(), NotStored> {
         if policy.guess_only_assets && self.is_error() && !self.has_ttl() {
-            return Err(NotStorable::Status);
+            return Err(NotStored::Status);
         }
         let cacheable = freshness::is_heuristically_cacheable(self.status);
         let has_reason =
             self.lifetime_source.is_explicit() || self.lifetime_source == LifetimeSource::Negative;
         if !has_reason && !cacheable && !directives.public {
-            return Err(NotStorable::Status); // §3, last item
+            return Err(NotStored::Status); // §3, last item
         }
         if !self.validators.is_empty() {
             return Ok(());
         }
         // With `no-cache`, a TTL would not help.
         if self.lifetime_source == LifetimeSource::Unspecified && !self.no_cache {
-            return Err(NotStorable::NoLifetime);
+            return Err(NotStored::NoLifetime);
         }
         let longest_stale =
             self.stale_while_revalidate.max(self.stale_if_error).max(self.stale_if_disconnected);
         let usable =
             !self.no_cache && self.lifetime.max(longest_stale) > CompactDuration::default();
-        if usable { Ok(()) } else { Err(NotStorable::NoValidator) }
+        if usable { Ok(()) } else { Err(NotStored::NoValidator) }
     }
 }
 
@@ -463,11 +488,11 @@ mod tests {
     #[test]
     fn a_304_that_forbids_storing_is_not_stored() {
         let rows = [
-            ("", "Cache-Control: no-store, max-age=60", NotStorable::NoStore),
-            ("", "Cache-Control: private, max-age=60", NotStorable::Private),
-            ("", "Set-Cookie: a=1", NotStorable::SetCookie),
-            ("", "Vary: *", NotStorable::VaryAny),
-            ("Authorization: x", "Cache-Control: max-age=60", NotStorable::Authorization),
+            ("", "Cache-Control: no-store, max-age=60", NotStored::NoStore),
+            ("", "Cache-Control: private, max-age=60", NotStored::Private),
+            ("", "Set-Cookie: a=1", NotStored::SetCookie),
+            ("", "Vary: *", NotStored::VaryAny),
+            ("Authorization: x", "Cache-Control: max-age=60", NotStored::Authorization),
         ];
         for (request, not_modified, why) in rows {
             let stored = "Cache-Control: public, max-age=60\nETag: \"a\"";

@@ -12,7 +12,7 @@ use http::header::{AUTHORIZATION, SET_COOKIE, VARY};
 
 use crate::audience::has_public_ttl;
 use crate::cache_control::CacheControl;
-use crate::cache_meta::Audience;
+use crate::cache_meta::{Audience, LastResort, Spread};
 use crate::coding::has_keyed_codings;
 use crate::exchange::{ExchangeTimes, ResponseView};
 use crate::freshness::LifetimeSource;
@@ -20,7 +20,7 @@ use crate::identity::ClientIdentity;
 use crate::last_resort;
 use crate::lookup::{has_header, list_lines};
 use crate::policy::Policy;
-use crate::storable::{self, NotStorable};
+use crate::storable::{self, NotStored};
 use crate::stored::{DraftHead, RequestInfo};
 use crate::targeted::{DirectiveSource, EffectiveDirectives};
 use crate::update::Update;
@@ -81,7 +81,7 @@ pub enum Source<'a> {
 #[derive(Debug)]
 pub struct Verdict {
     /// The head to cache and to share with waiting requests, or why the response is for its own client only.
-    pub new: Result<Draft, NotStorable>,
+    pub new: Result<Draft, NotStored>,
     /// A last-resort copy: a response that no request could reuse may still be cached for an
     /// outage.
     pub last_resort: Option<Box<Storable>>,
@@ -96,7 +96,7 @@ impl Verdict {
     pub fn restrict_to_client(&mut self) {
         self.last_resort = None;
         if self.new.is_ok() {
-            self.new = Err(NotStorable::NotShared);
+            self.new = Err(NotStored::NotShared);
         }
     }
 
@@ -124,7 +124,7 @@ pub fn judge(
         let Err(why) = head.check_reusable(&effective.directives, policy) else {
             return candidate.check_sharing(head);
         };
-        if matches!(why, NotStorable::NoLifetime | NotStorable::NoValidator) {
+        if matches!(why, NotStored::NoLifetime | NotStored::NoValidator) {
             head.require_validation();
             match source {
                 Source::ErrorPage => return candidate.check_sharing(head),
@@ -163,10 +163,10 @@ struct Candidate<'a> {
 
 impl Candidate<'_> {
     /// Applies the rules of HTTP (§3).
-    fn build_head(&self) -> Result<DraftHead, NotStorable> {
+    fn build_head(&self) -> Result<DraftHead, NotStored> {
         let Self { request, response, effective, policy, times, .. } = *self;
         let update = match self.source {
-            Source::Pass => return Err(NotStorable::Method),
+            Source::Pass => return Err(NotStored::Method),
             Source::Update(update) => Some(update),
             Source::Get | Source::Proven | Source::Post | Source::CacheApi | Source::ErrorPage => {
                 None
@@ -177,7 +177,7 @@ impl Candidate<'_> {
             && update.is_none()
             && !has_keyed_codings(request.headers, response.headers)
         {
-            return Err(NotStorable::Coding);
+            return Err(NotStored::Coding);
         }
         let authorized = update.is_some_and(|update| update.was_authorized)
             || has_header(request.headers, &AUTHORIZATION) && !request.has_site_authorization;
@@ -192,7 +192,7 @@ impl Candidate<'_> {
             Some(update) => update.vary.clone(),
             None => Vary::from_headers(request.headers, response.headers, policy.language),
         };
-        let vary = vary.map_err(|VaryAny| NotStorable::VaryAny)?;
+        let vary = vary.map_err(|VaryAny| NotStored::VaryAny)?;
         let info = RequestInfo { vary, authorized };
         let mut head = DraftHead::from_response(response, effective, info, policy, times);
         head.has_user_headers =
@@ -203,7 +203,7 @@ impl Candidate<'_> {
 
     /// Applies checks beyond HTTP, because applications send personal pages without any caching
     /// header.
-    fn check_sharing(&self, mut head: DraftHead) -> Result<Draft, NotStorable> {
+    fn check_sharing(&self, mut head: DraftHead) -> Result<Draft, NotStored> {
         let Self { request, source, response, times, .. } = *self;
         let is_proven = matches!(source, Source::Proven)
             || matches!(source, Source::Update(update) if update.was_for_anyone);
@@ -217,7 +217,7 @@ impl Candidate<'_> {
             Some(_) => Audience::Anyone,
         };
         if request.identity.is_in_url() && !head.has_stated_ttl() {
-            return Err(NotStorable::IdentityHeader);
+            return Err(NotStored::IdentityHeader);
         }
         let is_fresh = || !head.no_cache && head.ttl(times.received) > 0;
         let is_useful = match source {
@@ -228,19 +228,18 @@ impl Candidate<'_> {
             }
         };
         if !is_useful {
-            return Err(NotStorable::NoLifetime);
+            return Err(NotStored::NoLifetime);
         }
         if !head.vary.is_empty() && varies_by_edge(response.headers) {
-            return Err(NotStorable::VaryByEdge);
+            return Err(NotStored::VaryByEdge);
         }
         // An error page is fetched for the edge, and an update has the body of a navigation.
         if matches!(source, Source::Get | Source::Proven) && head.is_passed_by(request.headers) {
-            return Err(NotStorable::Script);
+            return Err(NotStored::Script);
         }
         self.allow_last_resort(&mut head);
         if !request.identity.may_go_to_disk() {
-            head.memory_only = true;
-            head.is_personal = true;
+            head.spread = Spread::ThisEdge;
         }
         Ok(Storable(head))
     }
@@ -295,8 +294,7 @@ impl Candidate<'_> {
             || directives.s_maxage.is_some()
             || matches!(self.source, Source::Update(update) if update.was_last_resort);
         if is_public {
-            head.fits_last_resort = true;
-            head.last_resort = limit.unwrap_or_default().into();
+            head.last_resort = LastResort::new(true, limit.unwrap_or_default());
         }
     }
 }

@@ -84,7 +84,8 @@ pub fn decide_cache(
     // A `no-cache` response from before the `last_resort` rule. A client's directives may refuse it.
     if let Decision::Forward(Forward { validate: Some(stored), stale: stale @ None, .. }) =
         &mut decision
-        && stored.head().fits_last_resort
+        && stored.head().may_be_last_resort()
+        && !stored.head().has_last_resort()
         && !site.policy.honour_client_directives
         && site.rules.has_last_resort(matched)
     {

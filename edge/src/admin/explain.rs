@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use http::{HeaderMap, Method};
 use meridian_config::site_rule::SiteRule;
@@ -31,13 +31,13 @@ use meridian_edge_proxy::access_rules::limits;
 use meridian_edge_proxy::respond::can_satisfy;
 use meridian_edge_proxy::respond::from_store::forward_for_missing;
 use meridian_edge_proxy::site::Site;
-use meridian_edge_proxy::site::fallback_check::{find_current_stale_limit, find_last_resort_time};
+use meridian_edge_proxy::site::fallback_check::{FallbackCase, find_current_stale_limit};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::state::owner::find_owner;
 use meridian_edge_semantics::decide::{Decision, Forward, Lookup};
 use meridian_edge_semantics::exchange::RequestView;
-use meridian_edge_semantics::fallback::FallbackCause;
-use meridian_edge_semantics::time::{CompactDuration, Now};
+use meridian_edge_semantics::fallback::{FallbackCause, FallbackPermit};
+use meridian_edge_semantics::time::Now;
 use meridian_edge_site::evaluate;
 use meridian_edge_site::identity::Requester;
 use meridian_edge_site::plan::is_cause_of_bypass;
@@ -47,7 +47,7 @@ use serde_json::json;
 
 use crate::admin::outage::verdict::judge_url;
 use crate::admin::resolve::{
-    ProbeRequest, ResolvedUrl, Routing, list_shields, read_from_disk, resolve_url,
+    ProbeRequest, ResolvedUrl, Routing, describe_outage, list_shields, read_from_disk, resolve_url,
 };
 
 /// Invalid tags are truncated to this many characters.
@@ -98,7 +98,7 @@ pub(crate) async fn explain(edge: &Edge, probe: &mut ProbeRequest) -> Option<Exp
         purges: explain_purges(edge, site, matched, now),
         not_stored: edge.not_stored.last(&CacheKey::from(key.as_str())).map(
             |NotStoredEntry { reason, at, .. }| NotStored {
-                reason: reason.0.to_owned(),
+                reason: reason.to_string(),
                 seconds_ago: now.mono.saturating_duration_since(at).as_secs(),
             },
         ),
@@ -255,19 +255,14 @@ fn explain_variant(
     let ttl = head.ttl(now);
     let state = edge.store.purge_state(key, stored);
     let is_purged = matches!(state, PurgeState::Purged);
-    let last_resort = find_last_resort_time(site, matched, stored, now);
-    let ends_in = |limit: CompactDuration| {
-        let limit = limit.get().min(site.policy.stale_max);
-        if is_purged || head.no_cache || stored.is_withdrawn() {
-            0
-        } else {
-            head.time_left(limit, now).as_secs()
-        }
+    let outage = describe_outage(edge, site, matched, &probe.headers, stored, now);
+    let error = FallbackCase { failure: FallbackCause::Unavailable, ..outage };
+    let while_revalidate = if is_purged || head.no_cache || stored.is_withdrawn() {
+        Duration::ZERO
+    } else {
+        head.time_left(head.stale_while_revalidate.get().min(site.policy.stale_max), now)
     };
-    let raised = |cause| {
-        CompactDuration::from(find_current_stale_limit(site, matched, stored, cause).length)
-    };
-    let stale_if_error = head.stale_if_error.max(raised(FallbackCause::ServerError));
+    let raised = find_current_stale_limit(site, matched, stored, error.failure).length;
     let resident = now.mono.saturating_duration_since(head.arrived);
     let arrived = now.wall.checked_sub(resident).unwrap_or(UNIX_EPOCH);
     let (parts, slice_bytes) = describe_body_layout(stored.body());
@@ -297,14 +292,14 @@ fn explain_variant(
             .unwrap_or_default(),
         resident_seconds: resident.as_secs(),
         no_cache: head.no_cache,
-        stale_while_revalidate_ends_in_seconds: ends_in(head.stale_while_revalidate),
-        stale_if_error_ends_in_seconds: ends_in(stale_if_error),
-        stale_if_disconnected_ends_in_seconds: ends_in(
-            stale_if_error.max(head.stale_if_disconnected).max(raised(FallbackCause::Disconnected)),
-        ),
-        last_resort_ends_in_seconds: if is_purged { 0 } else { last_resort.as_secs() },
+        stale_while_revalidate_ends_in_seconds: while_revalidate.as_secs(),
+        stale_if_error_ends_in_seconds: error.find_time_left(FallbackPermit::Stale).as_secs(),
+        stale_if_disconnected_ends_in_seconds: outage
+            .find_time_left(FallbackPermit::Stale)
+            .as_secs(),
+        last_resort_ends_in_seconds: outage.find_time_left(FallbackPermit::LastResort).as_secs(),
         stale_while_revalidate_seconds: head.stale_while_revalidate.get().as_secs(),
-        stale_if_error_seconds: stale_if_error.get().as_secs(),
+        stale_if_error_seconds: head.stale_if_error.get().max(raised).as_secs(),
         arrived_unix_seconds: secs_since(UNIX_EPOCH),
         etag: header_text("etag"),
         last_modified: header_text("last-modified"),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use http::header::ACCEPT;
 use http::{HeaderMap, Method, Uri};
 use meridian_control_wire::explain::ExplainedFunction;
 use meridian_edge_base::message::destination::Destination;
@@ -12,11 +13,15 @@ use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_http::forwarded::find_client_address;
 use meridian_edge_proxy::function_runtime::last_fetches::FetchRecord;
+use meridian_edge_proxy::site::fallback_check::FallbackCase;
 use meridian_edge_proxy::site::protection::find_function;
 use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::state::owner::rank_shields;
+use meridian_edge_semantics::fallback::{FallbackCause, FallbackClient};
+use meridian_edge_semantics::time::Now;
 use meridian_edge_site::evaluate;
+use meridian_edge_site::identity::Requester;
 use meridian_edge_site::plan::{KeyInput, Plan, PlanInput};
 use meridian_edge_site::rules::{RuleSet, VariableValues};
 use meridian_edge_site::signatures::without_signature;
@@ -319,4 +324,20 @@ pub(super) fn list_shields(edge: &Edge, site: &Site, key: &str) -> Vec<Arc<Upstr
 /// The name of an owner or a shield; `None` if its copies of `site` do not reach this edge.
 pub(super) fn name_parent(parent: &Upstream, site: &Site) -> Option<String> {
     (!parent.bypasses.is_lasting(&site.name)).then(|| parent.name.clone())
+}
+
+/// A request with `headers` while no origin is reachable. One without `Accept` stands for a browser's.
+pub(super) fn describe_outage<'a>(
+    edge: &'a Edge,
+    site: &'a Site,
+    matched: RuleSet,
+    headers: &HeaderMap,
+    stored: &'a CacheObject,
+    now: Now,
+) -> FallbackCase<'a> {
+    let mut client =
+        FallbackClient::new(headers, &Requester::new(site, matched, headers), &site.policy);
+    client.accepts_html |= !headers.contains_key(ACCEPT);
+    let failure = FallbackCause::Disconnected;
+    FallbackCase { site, matched, store: &edge.store, stored, failure, client, now }
 }

@@ -12,7 +12,7 @@ use meridian_edge_http::clock::SystemClock;
 use meridian_edge_proxy::site::verdict::predict_head;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::freshness::LifetimeSource;
-use meridian_edge_semantics::storable::NotStorable;
+use meridian_edge_semantics::storable::NotStored;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_site::compiled::CompiledSite;
 use meridian_edge_site::plan::{EffectiveRequest, Plan, PlanInput};
@@ -102,7 +102,7 @@ impl SiteModel {
         let request = Plan::new(site, input).finish(site, input, SCHEME, None);
         let matched = request.plan.rules();
         if site.rules.bypasses(matched) {
-            return Some(NotStorable::Rule.token());
+            return Some(NotStored::Rule.token());
         }
         let times = ExchangeTimes { sent: self.now, received: self.now, is_age_reliable: true };
         let target = &Destination::resolve(&request.url).format_target();
@@ -113,7 +113,7 @@ impl SiteModel {
             Ok(head) if head.no_cache || head.lifetime_source.is_explicit() => Some("no-cache"),
             // A guessed TTL of zero grows with the age of the file.
             Ok(head) => (head.lifetime_source == LifetimeSource::Unspecified)
-                .then_some(NotStorable::NoLifetime.token()),
+                .then_some(NotStored::NoLifetime.token()),
         }
     }
 }

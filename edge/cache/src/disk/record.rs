@@ -18,13 +18,13 @@ use http::{HeaderMap, StatusCode};
 use meridian_config::site_rule::is_covered_by_ttl;
 use meridian_edge_base::sys::memory_file::CHUNK_SIZE;
 use meridian_edge_disk::{FileRange, RecordBody};
-use meridian_edge_semantics::cache_meta::{Audience, Delay};
+use meridian_edge_semantics::cache_meta::{Audience, Delay, LastResort};
 use meridian_edge_semantics::coding::Coding;
 use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::freshness::LifetimeSource;
 use meridian_edge_semantics::migration::migrate_head;
 use meridian_edge_semantics::partial::{ContentRange, PartLimits};
-use meridian_edge_semantics::persisted::PersistedHead;
+use meridian_edge_semantics::persisted::{HeadFlags, PersistedHead};
 use meridian_edge_semantics::policy::Policy;
 use meridian_edge_semantics::ranges::ByteRange;
 use meridian_edge_semantics::stored::StoredHead;
@@ -185,15 +185,19 @@ pub(super) fn encode(variants: &[CacheObject], timestamp: &Timestamp) -> Option<
             bodies.truncate(body_count); // otherwise they would be decoded as the next variant's bodies
         } else {
             let head = stored.head();
-            let limit_millis = millis(head.last_resort.get());
+            let limit_millis = millis(head.last_resort_limit());
+            let flags = HeadFlags::from_head(head);
             usages.push(UsageRecord {
-                last_resort: LastResortRecord { limit_millis, is_public: head.fits_last_resort },
-                audience: Some(head.audience()),
-                is_superseded: head.is_superseded,
+                last_resort: LastResortRecord {
+                    limit_millis,
+                    is_public: head.may_be_last_resort(),
+                },
+                audience: Some(flags.audience),
+                is_superseded: flags.is_superseded,
                 content: Some(ContentRecord {
                     kind: head.kind,
-                    has_user_headers: head.has_user_headers,
-                    is_stale_use_stated: head.is_stale_use_stated,
+                    has_user_headers: flags.has_user_headers,
+                    is_stale_use_stated: flags.is_stale_use_stated,
                     delay: head.delay,
                 }),
             });
@@ -387,15 +391,19 @@ impl RecordDecoder<'_> {
             return None;
         }
         let tags = self.hash_tags(&head);
-        head.last_resort = Duration::from_millis(usage.last_resort.limit_millis).into();
-        head.fits_last_resort = usage.last_resort.is_public;
-        head.is_superseded = usage.is_superseded;
+        let LastResortRecord { limit_millis, is_public } = usage.last_resort;
+        let flags = HeadFlags {
+            last_resort: LastResort::new(is_public, Duration::from_millis(limit_millis)),
+            is_superseded: usage.is_superseded,
+            has_user_headers: usage.content.is_some_and(|content| content.has_user_headers),
+            is_stale_use_stated: usage.content.is_some_and(|content| content.is_stale_use_stated),
+            ..HeadFlags::from_head(&head)
+        };
+        flags.restore(&mut head);
         match usage.content {
             Some(content) => {
                 head.kind = content.kind;
                 head.delay = content.delay;
-                head.has_user_headers = content.has_user_headers;
-                head.is_stale_use_stated = content.is_stale_use_stated;
             }
             None => self.migrate(&mut head)?,
         }
@@ -608,7 +616,10 @@ pub(super) mod tests {
             let back = futures_now(again(&written, &epochs, moment(now, 10))).unwrap();
             assert_eq!(back.len(), all.len());
             assert!(back.iter().all(|stored| stored.head().may_be_last_resort() == is_public));
-            assert!(back.iter().all(|stored| stored.head().audience() == Audience::Anyone));
+            assert!(
+                back.iter()
+                    .all(|stored| HeadFlags::from_head(stored.head()).audience == Audience::Anyone)
+            );
         }
     }
 
@@ -623,7 +634,7 @@ pub(super) mod tests {
             let back = futures_now(read_with(&written, &epochs, moment(now, 10), &site));
             assert_eq!(back.is_none(), store_with_identity);
             for stored in back.iter().flatten() {
-                assert_eq!(stored.head().last_resort.get(), Duration::from_secs(36_000));
+                assert_eq!(stored.head().last_resort_limit(), Duration::from_secs(36_000));
                 assert_eq!(stored.body().chunks().concat(), b"recorded");
             }
         }
@@ -681,17 +692,15 @@ pub(super) mod tests {
             (Epochs::new(EpochLimits { selectors: 100, shards: 1 }, 1), SystemClock.now());
         let plain = stored(&epochs, StoredBody::One("a".into()), now);
         let mut head = plain.head().clone();
-        head.last_resort = Duration::from_secs(36_000).into();
-        head.fits_last_resort = false;
+        let last_resort = LastResort::For(Duration::from_secs(36_000).into());
+        HeadFlags { last_resort, ..HeadFlags::from_head(&head) }.restore(&mut head);
         let copy =
             CacheObject::from_parts(head, plain.body().clone(), PurgeMark::new(0, Tags::default()));
         for (variants, has_copy) in [(vec![plain.clone()], false), (vec![plain, copy], true)] {
             let written = encode(&variants, &moment(now, 0)).unwrap();
             let read = futures_now(again(&written, &epochs, moment(now, 0))).unwrap();
             let list = |all: &[CacheObject]| {
-                all.iter()
-                    .map(|one| (one.head().last_resort, one.head().fits_last_resort))
-                    .collect::<Vec<_>>()
+                all.iter().map(|one| HeadFlags::from_head(one.head())).collect::<Vec<_>>()
             };
             assert_eq!(list(&read), list(&variants));
             // After a 304 an hour later, only a copy has to be written again.

@@ -41,8 +41,9 @@ impl Disk {
                 PurgeState::Outdated => Some(stored.to_outdated(now)),
                 PurgeState::Purged => None,
             };
-        let is_persistable =
-            |stored: &&CacheObject| !stored.head().memory_only && !stored.body().is_unavailable();
+        let is_persistable = |stored: &&CacheObject| {
+            stored.head().may_go_to_disk() && !stored.body().is_unavailable()
+        };
         let persistable = variants.iter().filter(is_persistable);
         let variants: Vec<CacheObject> = persistable.filter_map(unpurged).collect();
         (!variants.is_empty()).then(|| PendingWrite::new(variants, stamp, now.mono))

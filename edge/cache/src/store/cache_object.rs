@@ -8,7 +8,7 @@ use http::HeaderMap;
 use meridian_edge_semantics::dictionary::USE_AS_DICTIONARY;
 use meridian_edge_semantics::partial::may_combine;
 use meridian_edge_semantics::stored::StoredHead;
-use meridian_edge_semantics::time::{CompactDuration, Now};
+use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::validate::Validators;
 
 use crate::purge::epochs::PurgeMark;
@@ -121,7 +121,7 @@ impl CacheObject {
 
     /// The response after a soft purge: its lifetime is over, but stale use is still allowed.
     pub(crate) fn to_outdated(&self, now: Now) -> Self {
-        let outdated = self.with_head(|head| end_lifetime(head, now));
+        let outdated = self.with_head(|head| head.end_lifetime(now));
         if self.copy_state() != CopyState::Missing {
             outdated.set_copy_state(CopyState::Stale);
         }
@@ -132,23 +132,14 @@ impl CacheObject {
     /// `None` if it is already in that state.
     pub(super) fn to_superseded(&self, now: Now) -> Option<Self> {
         // The new object starts as `CopyState::Missing`, so the disk replaces or drops its record.
-        (!self.head().is_superseded).then(|| {
-            self.with_head(|head| {
-                end_lifetime(head, now);
-                head.stale_while_revalidate = CompactDuration::default();
-                head.is_superseded = true;
-            })
-        })
+        self.head().is_latest().then(|| self.with_head(|head| head.supersede(now)))
     }
 
     /// A copy that must be validated before any use. Requests get it in place of a withdrawn
     /// response.
     #[cold]
     pub(super) fn for_validation_only(&self) -> Self {
-        self.with_head(|head| {
-            head.require_validation();
-            head.last_resort = CompactDuration::default();
-        })
+        self.with_head(StoredHead::withhold)
     }
 
     pub fn is_withdrawn(&self) -> bool {
@@ -165,15 +156,8 @@ impl CacheObject {
     /// is stale by now, has the same `Vary` and tags, and allows no more stale use than this one.
     pub(crate) fn mark_refresh_of(self, previous: &Self, now: Now) -> Self {
         let old = previous.head();
-        let new = self.head();
-        let is_compatible = old.vary == new.vary
+        let is_compatible = old.is_as_strict_as(self.head())
             && previous.mark().tags() == self.mark().tags()
-            && old.stale_while_revalidate <= new.stale_while_revalidate
-            && old.stale_if_error <= new.stale_if_error
-            && old.stale_if_disconnected <= new.stale_if_disconnected
-            && old.has_last_resort() == new.has_last_resort()
-            && old.fits_last_resort == new.fits_last_resort
-            && old.audience() >= new.audience()
             && !previous.is_due_for_disk(now);
         if previous.copy_state() != CopyState::Missing && old.ttl(now) <= 0 && is_compatible {
             self.set_copy_state(CopyState::Stale);
@@ -184,7 +168,7 @@ impl CacheObject {
     /// Whether a last-resort copy must be rewritten to disk. Its record ages even while 304s
     /// confirm it, so it is rewritten once in each tenth of its `last_resort` time.
     fn is_due_for_disk(&self, now: Now) -> bool {
-        let period = self.head().last_resort.get().as_millis() / 10;
+        let period = self.head().last_resort_limit().as_millis() / 10;
         let wall = now.wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let resident = now.mono.saturating_duration_since(self.head().arrived).as_millis();
         self.is_small_last_resort()
@@ -276,8 +260,4 @@ impl CacheObject {
     pub(super) fn has_bodies(&self, bodies: &Arc<EncodedBodies<StoredBody>>) -> bool {
         self.encodings().is_some_and(|encodings| Arc::ptr_eq(encodings.bodies(), bodies))
     }
-}
-
-fn end_lifetime(head: &mut StoredHead<HeaderLines>, now: Now) {
-    head.lifetime = head.lifetime.min(head.current_age(now).into());
 }

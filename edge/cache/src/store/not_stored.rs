@@ -9,6 +9,7 @@ use std::time::Instant;
 use foldhash::fast::RandomState;
 use http::StatusCode;
 use meridian_edge_semantics::content_kind::ContentKind;
+use meridian_edge_semantics::storable::NotStored;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -17,31 +18,10 @@ use crate::store::key::CacheKey;
 /// Max keys per generation, which fit in a table of 1.1 MB, apart from the targets of redirects.
 const MAX_KEYS: usize = 14_336;
 
-/// A reason that `NotStorable` does not cover, for `Cache-Status` and `explain`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct NotStoredReason(pub &'static str);
-
-impl NotStoredReason {
-    /// The body exceeds `cache.max_body` or `cache.in_flight`.
-    pub const MAX_BODY: Self = Self("max-body");
-    /// No memory is available for the body now (`cache.in_flight`, `memory.limit`).
-    pub const NO_MEMORY: Self = Self("no-room");
-    /// The response is an error, and a stored response can be served instead.
-    pub const SERVER_ERROR: Self = Self("server-error");
-    /// The response came through a shield that did not report which purges it had applied.
-    pub const UNKNOWN_AGE: Self = Self("unknown-fill");
-    /// The response is a shield's last-resort copy.
-    pub const LAST_RESORT: Self = Self("last-resort");
-    /// The request could not be collapsed, and went upstream on its own.
-    pub const NOT_SHARED: Self = Self("not-shared");
-    /// The body was cut off.
-    pub const INCOMPLETE: Self = Self("incomplete");
-}
-
 /// The latest response for a key that was not stored.
 #[derive(Debug, Clone)]
 pub struct NotStoredEntry {
-    pub reason: NotStoredReason,
+    pub reason: NotStored,
     pub at: Instant,
     /// The response status, if the head was the reason.
     pub status: Option<StatusCode>,
@@ -65,7 +45,7 @@ pub struct NotStoredLog(Mutex<[HashMap<u64, NotStoredEntry, RandomState>; 2]>);
 
 impl NotStoredLog {
     /// Records why a response for `key` was not stored.
-    pub fn record_reason(&self, key: &CacheKey, reason: NotStoredReason, at: Instant) {
+    pub fn record_reason(&self, key: &CacheKey, reason: NotStored, at: Instant) {
         let entry = NotStoredEntry {
             reason,
             at,
@@ -123,12 +103,12 @@ mod tests {
         let (known, now) = (NotStoredLog::default(), SystemClock.mono());
         let key = |number: usize| CacheKey::from(number.to_string().as_str());
         (0..=2 * MAX_KEYS)
-            .for_each(|number| known.record_reason(&key(number), NotStoredReason::NO_MEMORY, now));
+            .for_each(|number| known.record_reason(&key(number), NotStored::NoMemory, now));
         assert!(
             (0..=2 * MAX_KEYS)
                 .all(|number| known.last(&key(number)).is_some() == (number >= MAX_KEYS))
         );
-        known.record_reason(&key(MAX_KEYS), NotStoredReason::MAX_BODY, now);
-        assert_eq!(known.last(&key(MAX_KEYS)).unwrap().reason, NotStoredReason::MAX_BODY);
+        known.record_reason(&key(MAX_KEYS), NotStored::MaxBody, now);
+        assert_eq!(known.last(&key(MAX_KEYS)).unwrap().reason, NotStored::MaxBody);
     }
 }

@@ -10,10 +10,10 @@ use meridian_edge_base::error::FetchError;
 use meridian_edge_cache::purge::epochs::Tags;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::header_lines::HeaderLines;
-use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_semantics::decide::Forward;
 use meridian_edge_semantics::fallback::FallbackCause;
 use meridian_edge_semantics::partial::ContentRange;
+use meridian_edge_semantics::storable::NotStored;
 use meridian_edge_semantics::vary::Vary;
 use meridian_edge_semantics::verdict::Storable;
 use meridian_edge_upstream::body::UpstreamBody;
@@ -133,7 +133,7 @@ pub(crate) enum Storage {
     AtOwner,
     /// Only if a guest check has set this flag by the end of the body.
     IfProven(Arc<AtomicBool>),
-    Forbidden(NotStoredReason),
+    Forbidden(NotStored),
 }
 
 impl Provenance {
@@ -162,7 +162,7 @@ impl Provenance {
     }
 
     /// Why the response is for the leader alone, if it is.
-    pub(crate) fn private_reason(&self) -> Option<NotStoredReason> {
+    pub(crate) fn private_reason(&self) -> Option<NotStored> {
         if let Storage::Forbidden(reason) = self.storage { Some(reason) } else { None }
     }
 
@@ -192,12 +192,12 @@ fn find_selected_vary(forward: &Forward<CacheObject>) -> Option<&Vary> {
 pub(crate) struct PrivateResponse {
     response: Mutex<Option<Response<UpstreamBody>>>,
     /// Why it is not cached.
-    pub(crate) reason: Option<NotStoredReason>,
+    pub(crate) reason: Option<NotStored>,
     is_fallback: bool,
 }
 
 impl PrivateResponse {
-    pub(crate) fn new(response: Response<UpstreamBody>, reason: Option<NotStoredReason>) -> Self {
+    pub(crate) fn new(response: Response<UpstreamBody>, reason: Option<NotStored>) -> Self {
         let is_fallback = ShieldFill::from_response(&response).is_some_and(|fill| fill.is_fallback);
         Self { response: Mutex::new(Some(response)), reason, is_fallback }
     }

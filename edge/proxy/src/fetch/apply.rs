@@ -3,7 +3,6 @@
 use http::{HeaderMap, Response};
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
-use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_cache::store::ticket::Ticket;
 use meridian_edge_cache::store::tombstones::Tombstone;
 use meridian_edge_cache::store::withdrawal::is_withdrawn_public;
@@ -50,7 +49,7 @@ impl Fetch {
                 if let Some(options) = context.client.cache_options() {
                     options.not_stored_reason.get_or_init(|| reason);
                 }
-                provenance.storage = Storage::Forbidden(NotStoredReason(reason.token()));
+                provenance.storage = Storage::Forbidden(reason);
                 Judged::Uncacheable { reason, last_resort: verdict.last_resort, provenance }
             }
         }
@@ -155,7 +154,7 @@ impl RequestContext {
     fn ignores_private(&self, key: &CacheKey) -> bool {
         let variants = self.core.edge.store.variants(key.as_str());
         let is_unaffected = |old: &CacheObject| {
-            old.head().has_user_headers || old.head().is_passed_by(&self.client.headers)
+            old.head().expects_private() || old.head().is_passed_by(&self.client.headers)
         };
         !variants.is_empty() && variants.iter().all(is_unaffected)
     }

@@ -13,10 +13,10 @@ use meridian_edge_cache::purge::epochs::PurgeMark;
 use meridian_edge_cache::purge::tags::hash_labels;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::header_lines::HeaderLines;
-use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_http::http1::writer::has_content_length;
 use meridian_edge_semantics::exchange::ExchangeTimes;
 use meridian_edge_semantics::partial::ContentRange;
+use meridian_edge_semantics::storable::NotStored;
 use meridian_edge_semantics::verdict::Storable;
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::server::Upstream;
@@ -78,12 +78,10 @@ impl Fetch {
             }
             // The next response will be too large as well; lack of memory is temporary.
             (Ok(()), None) if shared.received() > max_body => {
-                edge.not_stored.record_reason(key, NotStoredReason::MAX_BODY, core.mono());
+                edge.not_stored.record_reason(key, NotStored::MaxBody, core.mono());
                 edge.collapse.mark_uncacheable(key, core.mono());
             }
-            (Ok(()), None) => {
-                edge.not_stored.record_reason(key, NotStoredReason::NO_MEMORY, core.mono())
-            }
+            (Ok(()), None) => edge.not_stored.record_reason(key, NotStored::NoMemory, core.mono()),
             (Err(error), _) => self.record_incomplete(upstream, error),
         }
         // Readers see the end only now: a client that requests it again then finds it cached.
@@ -137,7 +135,7 @@ impl Fetch {
     fn record_incomplete(&self, upstream: &Upstream, source: BodyError) {
         let Self { context, key, forward, leader } = self;
         let RequestContext { core, site, .. } = context;
-        core.edge.not_stored.record_reason(key, NotStoredReason::INCOMPLETE, core.mono());
+        core.edge.not_stored.record_reason(key, NotStored::Incomplete, core.mono());
         debug!(error = %source, %key, "incomplete response body");
         let is_remembered = !site.resilience.failure_ttl.is_zero();
         if source.is_upstream_error() && is_remembered && has_stale_fallback(context, key, forward)

@@ -15,13 +15,12 @@ use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::header_lines::HeaderFormat as _;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::key_history::RemovalCause;
-use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::decide::{Forward, Fwd};
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::freshness::LifetimeSource;
 use meridian_edge_semantics::last_resort::is_redirect;
-use meridian_edge_semantics::storable::NotStorable;
+use meridian_edge_semantics::storable::{NotStored, Obstacle};
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_upstream::body::UpstreamBody;
 
@@ -42,14 +41,14 @@ const MAX_KEPT_COOKIES: usize = 32;
 // Details of misses.
 const NO_TTL: &str = "no-ttl";
 /// The request had credentials, and the response has no TTL for anyone.
-const CREDENTIALS: NotStoredReason = NotStoredReason("credentials");
+const CREDENTIALS: &str = "credentials";
 /// A static asset has a validator, but no TTL.
 const ASSET_WITHOUT_TTL: &str = "asset-no-ttl";
-const EVENT_STREAM: NotStoredReason = NotStoredReason("event-stream");
-const VARY_COOKIE: NotStoredReason = NotStoredReason("vary-cookie");
+const EVENT_STREAM: &str = "event-stream";
+const VARY_COOKIE: &str = "vary-cookie";
 /// Cookies kept it out of the cache, and no guest check can pass the site's access control.
-const FORWARD_AUTH: NotStoredReason = NotStoredReason("forward-auth");
-const ANALYTICS_COOKIES: NotStoredReason = NotStoredReason("analytics-cookies");
+const FORWARD_AUTH: &str = "forward-auth";
+const ANALYTICS_COOKIES: &str = "analytics-cookies";
 
 /// Records whether the last response for `key` was evicted or purged. Call it before
 /// the new one is cached.
@@ -89,7 +88,7 @@ pub(super) fn excuse_cookies(
 pub(super) fn record_refused_check(context: &RequestContext) {
     let RequestContext { core, site, client, .. } = context;
     if core.counters(site).is_some() && site.retired.get().is_none() {
-        let miss = MissDetail::new(Cause::NotStored, NotStorable::Cookie.token());
+        let miss = MissDetail::new(Cause::NotStored, NotStored::Cookie.token());
         let mut findings = site.traffic.findings.lock();
         findings.refused_checks += 1;
         record_miss(&mut findings, site, client, &miss);
@@ -119,9 +118,7 @@ fn classify_expiry(context: &RequestContext, head: &StoredHead) -> ExpiryDetails
     }
     let has_identity = !context.identity().is_empty();
     if !head.no_cache && head.lifetime_source == LifetimeSource::Unspecified && !has_identity {
-        return always(
-            separate_data(NotStoredReason(NotStorable::NoLifetime.token()), head.kind).0,
-        );
+        return always(separate_data(NotStored::NoLifetime, head.kind));
     }
     if is_file_without_ttl(head) {
         return ExpiryDetails { if_changed: NO_TTL, if_unchanged: ASSET_WITHOUT_TTL };
@@ -130,7 +127,7 @@ fn classify_expiry(context: &RequestContext, head: &StoredHead) -> ExpiryDetails
     if has_identity && !has_only_analytics(context) {
         let has_login =
             [header::COOKIE, header::AUTHORIZATION].iter().any(|it| headers.contains_key(it));
-        return always(if has_login { CREDENTIALS.0 } else { NotStorable::IdentityHeader.token() });
+        return always(if has_login { CREDENTIALS } else { NotStored::IdentityHeader.token() });
     }
     let if_unchanged = match head.lifetime_source {
         _ if head.no_cache => "no-cache",
@@ -219,20 +216,30 @@ pub(super) fn record_unchanged(context: &RequestContext, reason: Fwd, head: &Sto
     }
 }
 
-pub(crate) fn record_not_stored(context: &RequestContext, reason: NotStoredReason) {
-    let RequestContext { site, client, .. } = context;
+pub(crate) fn record_not_stored(context: &RequestContext, reason: NotStored) {
+    record_detail(context, name_reason(context, reason, None));
+}
+
+pub(crate) fn record_detail(context: &RequestContext, detail: &'static str) {
+    *context.client.miss.lock() = Some(MissDetail::new(Cause::NotStored, detail));
+}
+
+/// The detail of a miss in traffic reports. `kind` is that of the response, if it is known.
+pub(crate) fn name_reason(
+    context: &RequestContext,
+    reason: NotStored,
+    kind: Option<ContentKind>,
+) -> &'static str {
+    let detail = kind.map_or(reason.token(), |kind| separate_data(reason, kind));
     // A request that is forwarded alone has no response yet.
-    let is_stream = matches!(reason.0, "no-lifetime" | "no-validator")
-        && client.headers.get(header::ACCEPT).is_some_and(|types| types == "text/event-stream");
-    let detail = match reason.0 {
-        _ if is_stream => EVENT_STREAM.0,
-        "cookie" if has_auth_check(context) => FORWARD_AUTH.0,
-        other => other,
-    };
-    *client.miss.lock() = Some(MissDetail::new(Cause::NotStored, detail));
-    if detail == ANALYTICS_COOKIES.0 {
-        add_cookies(&mut site.traffic.findings.lock(), list_cookies(&client.headers));
+    let accept = || context.client.headers.get(header::ACCEPT);
+    if detail != NO_TTL
+        && reason.classify() == Obstacle::NoTtl
+        && accept().is_some_and(|types| types == "text/event-stream")
+    {
+        return EVENT_STREAM;
     }
+    if reason == NotStored::Cookie && has_auth_check(context) { FORWARD_AUTH } else { detail }
 }
 
 /// Whether an auth service or a certificate may have admitted the request.
@@ -245,27 +252,27 @@ pub(super) fn has_auth_check(visit: &RequestContext) -> bool {
 }
 
 /// Keeps data out of the misses for which reports advise a `default_ttl`.
-pub(crate) fn separate_data(reason: NotStoredReason, kind: ContentKind) -> NotStoredReason {
-    let is_data = kind == ContentKind::Other && reason.0 == NotStorable::NoLifetime.token();
-    if is_data { NotStoredReason(NO_TTL) } else { reason }
+fn separate_data(reason: NotStored, kind: ContentKind) -> &'static str {
+    let is_data = kind == ContentKind::Other && reason == NotStored::NoLifetime;
+    if is_data { NO_TTL } else { reason.token() }
 }
 
 /// Separates the responses for which a TTL or `harmless_cookies` would only give each visitor a
 /// variant.
 pub(super) fn refine_reason(
     context: &RequestContext,
-    reason: NotStoredReason,
+    reason: NotStored,
     response: &HeaderMap,
-) -> NotStoredReason {
+) -> &'static str {
     let request = &context.client.headers;
-    if matches!(reason.0, "cookie" | "no-lifetime" | "no-validator")
+    if (reason == NotStored::Cookie || reason.classify() == Obstacle::NoTtl)
         && request.contains_key(header::COOKIE)
         && !has_only_analytics(context)
         && varies_by(response, "cookie")
     {
         return VARY_COOKIE;
     }
-    separate_data(reason, ContentKind::from_headers(response))
+    name_reason(context, reason, Some(ContentKind::from_headers(response)))
 }
 
 /// Decides for all reports whether the cookies of a response may be stripped. One that the
@@ -335,37 +342,36 @@ pub(super) fn examine_unstored(
     context: &RequestContext,
     key: &CacheKey,
     forwarded: Fwd,
-    reason: NotStoredReason,
+    reason: NotStored,
     response: &Response<UpstreamBody>,
     times: &ExchangeTimes,
 ) {
-    let client = &context.client;
-    let is_stream = is_event_stream(response.headers());
-    if is_stream || reason.0 != NotStorable::SetCookie.token() {
-        if is_stream {
-            return record_not_stored(context, EVENT_STREAM);
-        }
-        if is_due_to_analytics(context, key, forwarded, reason, response) {
-            return record_not_stored(context, ANALYTICS_COOKIES);
-        }
-        let reason = refine_reason(context, reason, response.headers());
-        // Declaring the cookie harmless would not help.
-        if reason.0 == NotStorable::Cookie.token()
-            && predict_for_guest(context, response, times).is_ok_and(|head| head.needs_own_fetch())
-        {
-            return record_not_stored(context, CREDENTIALS);
-        }
-        return record_not_stored(context, reason);
+    let RequestContext { site, client, .. } = context;
+    if is_event_stream(response.headers()) {
+        return record_detail(context, EVENT_STREAM);
     }
-    let names = list_set_cookies(response.headers());
-    *client.miss.lock() = Some(MissDetail::new(Cause::NotStored, names));
+    if reason == NotStored::SetCookie {
+        let names = list_set_cookies(response.headers());
+        *client.miss.lock() = Some(MissDetail::new(Cause::NotStored, names));
+        return;
+    }
+    if is_due_to_analytics(context, key, forwarded, reason, response) {
+        add_cookies(&mut site.traffic.findings.lock(), list_cookies(&client.headers));
+        return record_detail(context, ANALYTICS_COOKIES);
+    }
+    let detail = refine_reason(context, reason, response.headers());
+    // Declaring the cookie harmless would not help.
+    let has_no_ttl = reason == NotStored::Cookie
+        && detail != VARY_COOKIE
+        && predict_for_guest(context, response, times).is_ok_and(|head| head.needs_own_fetch());
+    record_detail(context, if has_no_ttl { CREDENTIALS } else { detail });
 }
 
 fn predict_for_guest(
     context: &RequestContext,
     response: &Response<UpstreamBody>,
     times: &ExchangeTimes,
-) -> Result<StoredHead, NotStorable> {
+) -> Result<StoredHead, NotStored> {
     let RequestContext { site, client, .. } = context;
     let view = ResponseView { status: response.status(), headers: response.headers() };
     let guest = &remove_cookies(&client.headers);
@@ -378,12 +384,12 @@ fn is_due_to_analytics(
     context: &RequestContext,
     key: &CacheKey,
     forwarded: Fwd,
-    reason: NotStoredReason,
+    reason: NotStored,
     response: &Response<UpstreamBody>,
 ) -> bool {
     let headers = &context.client.headers;
     let is_same_url = |names: String| !names.contains(PARAMETER) && !names.contains(OTHER_NAME);
-    [NotStorable::Private.token(), NotStorable::NoStore.token()].contains(&reason.0)
+    matches!(reason, NotStored::Private | NotStored::NoStore)
         && response.status().is_success()
         && list_cookies(headers).next().is_some()
         && has_only_analytics(context)

@@ -156,7 +156,7 @@ fn find_own_variant(
     }
     // A newer response may have come while the request waited.
     let is_superseded = |current: &CacheObject| {
-        current.head().is_superseded && current.head().vary == found_before.head().vary
+        !current.head().is_latest() && current.head().vary == found_before.head().vary
     };
     if failure.is_transient()
         && context.core.edge.store.variants(key.as_str()).iter().any(is_superseded)

@@ -27,11 +27,10 @@ use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::header_lines::unpack_head;
 use meridian_edge_cache::store::key::CacheKey;
-use meridian_edge_semantics::cache_meta::Audience;
 use meridian_edge_semantics::decide::{Forward, Fwd};
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::partial::{complete_headers, if_range};
-use meridian_edge_semantics::storable::NotStorable;
+use meridian_edge_semantics::storable::NotStored;
 use meridian_edge_semantics::targeted::CACHING_HEADERS;
 use meridian_edge_semantics::verdict::{Source, Storable};
 use meridian_edge_upstream::body::UpstreamBody;
@@ -119,7 +118,8 @@ fn find_copy(visit: &RequestContext, key: &CacheKey) -> Option<CacheObject> {
         let head = stored.head();
         let is_usable = if head.needs_own_fetch() {
             // It serves only in outages, so it is fetched again when half of that time has passed.
-            head.current_age(now) < head.stale_if_disconnected.max(head.last_resort).get() / 2
+            head.current_age(now)
+                < head.stale_if_disconnected.get().max(head.last_resort_limit()) / 2
         } else {
             head.ttl(now) > 0 && visit.admits(head)
         };
@@ -289,7 +289,7 @@ fn judge_guest(
     match judge(&headers) {
         Ok(draft) => Some(draft.finish(|| headers)),
         // Next.js marks a page as private only because it sets a cookie for a new visitor.
-        Err(NotStorable::Private | NotStorable::NoStore) => {
+        Err(NotStored::Private | NotStored::NoStore) => {
             for name in &CACHING_HEADERS {
                 headers.remove(name);
             }
@@ -316,10 +316,7 @@ pub(crate) fn build_guest_for(
     cached: &CacheObject,
 ) -> Option<RequestContext> {
     let head = cached.head();
-    if visit.identity().is_anonymous()
-        || head.audience() != Audience::Anyone
-        || head.status != StatusCode::OK
-    {
+    if visit.identity().is_anonymous() || !head.may_fetch_as_guest() {
         return None;
     }
     let mut headers = unpack_head(head).original_headers();

@@ -49,7 +49,7 @@ impl Fetch {
         let store = &core.edge.store;
         let is_recent = |old: &CacheObject| {
             let head = old.head();
-            let interval = REFRESH_INTERVAL.min(old.head().last_resort.get() / 10);
+            let interval = REFRESH_INTERVAL.min(head.last_resort_limit() / 10);
             head.is_last_resort_only()
                 && !old.is_withdrawn()
                 && head.vary.matches(&client.headers)

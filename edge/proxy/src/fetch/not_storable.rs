@@ -7,17 +7,17 @@ use meridian_config::tracking::is_session_cookie;
 use meridian_edge_base::message::cookies::list_cookies;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::header_lines::HeaderFormat as _;
-use meridian_edge_cache::store::not_stored::{NotStoredEntry, NotStoredReason};
+use meridian_edge_cache::store::not_stored::NotStoredEntry;
 use meridian_edge_semantics::cache_control::CacheControl;
 use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::last_resort::is_redirect;
-use meridian_edge_semantics::storable::NotStorable;
+use meridian_edge_semantics::storable::{NotStored, Obstacle};
 use meridian_edge_semantics::time::Now;
 use meridian_edge_upstream::body::UpstreamBody;
 
 use crate::collapse::fetch_result::{FetchResult, Provenance};
 use crate::fetch::Fetch;
-use crate::fetch::diagnosis::{judge_set_cookies, record_not_stored, refine_reason};
+use crate::fetch::diagnosis::{judge_set_cookies, record_detail, record_not_stored, refine_reason};
 use crate::fetch::guest_check::follow_uncached;
 
 /// Max length of a redirect's target that is recorded for outage reports.
@@ -27,7 +27,7 @@ impl Fetch {
     /// Records why `response` is not cached, and starts the guest check that it may call for.
     pub(super) fn record_uncached(
         &self,
-        reason: NotStoredReason,
+        reason: NotStored,
         response: &mut Response<UpstreamBody>,
         received: Now,
     ) {
@@ -39,7 +39,7 @@ impl Fetch {
     /// age, so later requests still share fetches.
     pub(super) fn deliver_unknown_age(&self, response: Response<UpstreamBody>, received: Now) {
         let Self { context, key, .. } = self;
-        let reason = NotStoredReason::UNKNOWN_AGE;
+        let reason = NotStored::UnknownAge;
         context.core.edge.not_stored.record_reason(key, reason, received.mono);
         record_not_stored(context, reason);
         self.complete_private(response, Some(reason));
@@ -50,13 +50,13 @@ impl Fetch {
         &self,
         personal: CacheObject,
         provenance: Provenance,
-        reason: NotStoredReason,
+        reason: NotStored,
         received: Now,
     ) {
         let Self { context, key, leader, .. } = self;
         let headers = personal.head().headers.to_map();
         record_reason(self, reason, personal.head().status, &headers, received);
-        record_not_stored(context, refine_reason(context, reason, &headers));
+        record_detail(context, refine_reason(context, reason, &headers));
         context.core.edge.collapse.mark_uncacheable(key, received.mono);
         leader.flight.complete(FetchResult::ValidatedForLeader(personal, provenance));
     }
@@ -64,7 +64,7 @@ impl Fetch {
 
 fn record_reason(
     fetch: &Fetch,
-    reason: NotStoredReason,
+    reason: NotStored,
     status: StatusCode,
     headers: &HeaderMap,
     received: Now,
@@ -78,7 +78,7 @@ fn record_reason(
         had_cookies,
         had_session: list_cookies(&fetch.context.client.headers)
             .any(|cookie| str::from_utf8(cookie.name).is_ok_and(is_session_cookie)),
-        may_strip_cookies: reason.0 == NotStorable::SetCookie.token()
+        may_strip_cookies: reason == NotStored::SetCookie
             && headers.contains_key(header::SET_COOKIE)
             && judge_set_cookies(&fetch.context, headers),
         is_no_cache_redirect: is_redirect(status)
@@ -91,16 +91,12 @@ fn record_reason(
 }
 
 /// As much of `Location` as reports may show. The redirect of one client may have a secret.
-fn read_location<'h>(
-    fetch: &Fetch,
-    reason: NotStoredReason,
-    headers: &'h HeaderMap,
-) -> Option<&'h str> {
+fn read_location<'h>(fetch: &Fetch, reason: NotStored, headers: &'h HeaderMap) -> Option<&'h str> {
     let location = headers.get(header::LOCATION)?.to_str().ok()?;
     if location.len() > MAX_LOCATION || !fetch.context.identity().is_empty() {
         return None;
     }
-    if matches!(reason.0, "status" | "no-lifetime" | "no-validator") {
+    if matches!(reason.classify(), Obstacle::Status | Obstacle::NoTtl) {
         return Some(location);
     }
     location.split(['?', ';', '#']).next() // top lists have its path anyway

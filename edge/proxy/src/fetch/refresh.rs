@@ -71,7 +71,7 @@ fn build_anonymous_context(
     key: &CacheKey,
     stale: &CacheObject,
 ) -> Option<RequestContext> {
-    if stale.head().authorized {
+    if !stale.head().needs_no_authorization() {
         return None;
     }
     build_guest_context(visit, key, &stale.head().vary)

@@ -12,7 +12,6 @@ use meridian_edge_cache::store::commit::{MergeAction, NewEntry};
 use meridian_edge_cache::store::encodings::Encodings;
 use meridian_edge_cache::store::header_lines::unpack_head;
 use meridian_edge_cache::store::key::CacheKey;
-use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_semantics::cache_control::{CacheControl, RequestDirectives};
 use meridian_edge_semantics::exchange::ExchangeTimes;
 use meridian_edge_semantics::stored::{HeadMut, StoredHead};
@@ -42,7 +41,7 @@ pub(crate) fn merge_headers(
     old.undo_edits();
     old.headers.extend(stored.surrogate());
     let mut newer = Cow::Borrowed(newer);
-    if old.has_user_headers && context.identity().is_anonymous() && is_private(&newer) {
+    if old.expects_private() && context.identity().is_anonymous() && is_private(&newer) {
         for name in &CACHING_HEADERS {
             newer.to_mut().remove(name);
         }
@@ -55,14 +54,10 @@ fn is_private(response: &HeaderMap) -> bool {
     directives.no_store || directives.private.is_unqualified()
 }
 
-/// Whether this request may revalidate `stored`. After a withdrawal, a 304 to a logged-in client
-/// does not show that other clients have access. Nor does it renew a superseded response, for which
-/// a guest check needs the body.
+/// Whether this request may revalidate `stored`.
 fn may_confirm(context: &RequestContext, stored: &CacheObject) -> bool {
-    let is_confirmable = !(stored.is_withdrawn() || stored.head().is_superseded)
-        || context.identity().is_anonymous()
-        || stored.head().vary.has_credential();
-    is_confirmable && context.admits(stored.head())
+    let head = stored.head();
+    head.is_confirmable_by(context.identity(), stored.is_withdrawn()) && context.admits(head)
 }
 
 impl Fetch {
@@ -119,7 +114,6 @@ impl Fetch {
                 let personal =
                     CacheObject::new(key, &head, &surrogate, stored.body().clone(), mark)
                         .with_encodings(encodings);
-                let reason = NotStoredReason(reason.token());
                 return self.deliver_validated(personal, provenance, reason, times.received);
             }
         };

@@ -266,7 +266,7 @@ impl RunTask {
         let key = self.key.for_slice(self.run.slice_size, index);
         let mark = PurgeMark::new(head.fill_stamp, head.tags.clone());
         let slice = NewEntry::new(&key, head.head.clone(), &head.surrogate, body, mark);
-        if let Some(disk) = core.edge.disk.as_ref().filter(|_| !head.head.memory_only) {
+        if let Some(disk) = core.edge.disk.as_ref().filter(|_| head.head.may_go_to_disk()) {
             // A file that arrives faster than the disk writes would be evicted before a retry.
             disk.wait_for_writer(|| disk.has_short_queue()).await;
         }

@@ -8,12 +8,12 @@ use meridian_edge_cache::purge::tags::is_immutable;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::commit::NewEntry;
 use meridian_edge_cache::store::key::CacheKey;
-use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_http::http1::writer::set_content_length;
 use meridian_edge_semantics::cache_meta::CacheMeta;
 use meridian_edge_semantics::exchange::ExchangeTimes;
 use meridian_edge_semantics::groups::CACHE_GROUPS;
 use meridian_edge_semantics::lookup::has_header;
+use meridian_edge_semantics::storable::NotStored;
 use meridian_edge_semantics::stored::HeadMut;
 use meridian_edge_semantics::targeted::SURROGATE_CONTROL;
 use meridian_edge_semantics::verdict::Storable;
@@ -37,15 +37,15 @@ const SURROGATE_HEADERS: [HeaderName; 6] = [
 ///
 /// # Errors
 /// Why it is passed through instead.
-pub(crate) fn check_size(core: &Core, body: &UpstreamBody) -> Result<(), NotStoredReason> {
+pub(crate) fn check_size(core: &Core, body: &UpstreamBody) -> Result<(), NotStored> {
     let settings = core.edge.settings();
     let limits = &settings.cache;
     let length = body.size_hint().lower();
     if length > limits.max_body.get().min(limits.in_flight.get()) {
-        return Err(NotStoredReason::MAX_BODY);
+        return Err(NotStored::MaxBody);
     }
     if length > 0 && !core.edge.memory.can_reserve(length) {
-        Err(NotStoredReason::NO_MEMORY)
+        Err(NotStored::NoMemory)
     } else {
         Ok(())
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use http::header::{ACCEPT_ENCODING, AGE, CACHE_CONTROL, HeaderMap, HeaderValue};
 use meridian_edge_semantics::hop_by_hop::remove_hop_by_hop;
 use meridian_edge_semantics::policy::{Policy, RuleOverrides};
-use meridian_edge_semantics::storable::NotStorable;
+use meridian_edge_semantics::storable::NotStored;
 use meridian_edge_upstream::shield_protocol::remove_internal;
 
 /// The TTL of a response that has none, as on other platforms.
@@ -65,16 +65,16 @@ pub(crate) fn build_entry_policy(site_policy: &Policy, bypass: bool) -> Policy {
 }
 
 /// Explains why an entry was not cached, for the function's log.
-pub(crate) fn explain_rejection(reason: NotStorable, policy: &Policy) -> &'static str {
+pub(crate) fn explain_rejection(reason: NotStored, policy: &Policy) -> &'static str {
     match reason {
-        NotStorable::Rule => "a rule bypasses the cache",
-        NotStorable::NoLifetime | NotStorable::NoValidator => "it is not fresh",
-        NotStorable::Cookie | NotStorable::IdentityHeader
+        NotStored::Rule => "a rule bypasses the cache",
+        NotStored::NoLifetime | NotStored::NoValidator => "it is not fresh",
+        NotStored::Cookie | NotStored::IdentityHeader
             if policy.store_with_identity != Some(false) =>
         {
             "the client has cookies or credentials, and the response has no max-age"
         }
-        NotStorable::Cookie | NotStorable::IdentityHeader => {
+        NotStored::Cookie | NotStored::IdentityHeader => {
             "the client has cookies or credentials, and store_with_cookies is false"
         }
         reason => reason.token(),

@@ -11,7 +11,7 @@ use meridian_config::site_rule::is_covered_by_ttl;
 use meridian_control_wire::tag::normalize_tag;
 use meridian_edge_function::call::FunctionRequest;
 use meridian_edge_semantics::policy::RuleOverrides;
-use meridian_edge_semantics::storable::NotStorable;
+use meridian_edge_semantics::storable::NotStored;
 use serde_json::{Map, Value};
 
 /// The max size of `cf` as JSON.
@@ -38,7 +38,7 @@ pub(crate) struct CacheOptions {
     /// response private.
     pub(crate) has_own_credentials: bool,
     /// Why the response was not cached.
-    pub(crate) not_stored_reason: OnceLock<NotStorable>,
+    pub(crate) not_stored_reason: OnceLock<NotStored>,
 }
 
 impl CacheOptions {

@@ -18,7 +18,7 @@ use crate::state::Edge;
 /// Whether another edge may get `stored`, apart from purges.
 pub fn may_move(stored: &CacheObject) -> bool {
     let head = stored.head();
-    !head.is_personal
+    !head.is_personal()
         && !stored.is_withdrawn()
         && !head.status.is_server_error()
         && find_cache_api_site(stored.key()).is_none()

@@ -14,15 +14,14 @@ use std::pin::pin;
 use http::header::{IF_MATCH, IF_UNMODIFIED_SINCE, RANGE};
 use http::{Method, Response};
 use meridian_edge_base::message::request_body::RequestBody;
-use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_semantics::decide::Fwd;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
-use meridian_edge_semantics::storable::NotStorable;
+use meridian_edge_semantics::storable::NotStored;
 use meridian_edge_semantics::verdict::Source;
 
 use crate::downstream::body::Body;
 use crate::fetch::attempts::{UpstreamResponse, send_upstream};
-use crate::fetch::diagnosis::{record_not_stored, separate_data};
+use crate::fetch::diagnosis::{name_reason, record_detail, record_not_stored};
 use crate::fetch::fallback_search::{Failure, classify_server_error, has_stale_fallback};
 use crate::fetch::guest_check::follow_uncached;
 use crate::fetch::refresh::start_refresh;
@@ -107,19 +106,19 @@ impl Miss<'_> {
             return;
         }
         let reason = if client.has_http_auth() {
-            NotStoredReason(NotStorable::Authorization.token())
+            NotStored::Authorization
         } else if let Some(reason) = self.context.identity().find_rejection()
             && self.forward.is_for_others()
         {
-            NotStoredReason(reason.token())
+            reason
         } else if self.forward.is_for_others() && self.context.fallback_client().is_script {
-            NotStoredReason(NotStorable::Script.token())
+            NotStored::Script
         } else if client.headers.contains_key(RANGE) {
-            NotStoredReason(NotStorable::Partial.token())
+            NotStored::Partial
         } else if let Some(last) = core.edge.not_stored.last(self.key) {
-            last.kind.map_or(last.reason, |kind| separate_data(last.reason, kind))
+            return record_detail(self.context, name_reason(self.context, last.reason, last.kind));
         } else {
-            NotStoredReason::NOT_SHARED
+            NotStored::NotShared
         };
         record_not_stored(self.context, reason);
     }

@@ -27,7 +27,7 @@ impl Miss<'_> {
         let Self { context, key, forward, .. } = self;
         let expired = forward.validate.as_ref().or(forward.stale.as_ref())?;
         // Otherwise the origin has sent something else since, and a guest check has to compare it.
-        let is_current = !expired.is_withdrawn() && !expired.head().is_superseded;
+        let is_current = !expired.is_withdrawn() && expired.head().is_latest();
         // A reload lets a user find out that the origin now sends it something else.
         let is_reload = || context.fallback_client().refuses_cache;
         if forward.reason != Fwd::Stale

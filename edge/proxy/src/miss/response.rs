@@ -5,8 +5,8 @@ use http::{HeaderMap, Response, StatusCode, header};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_cache::purge::epochs::Tags;
 use meridian_edge_cache::store::CacheObject;
-use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_semantics::cache_status::CacheStatus;
+use meridian_edge_semantics::storable::NotStored;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::validate::has_range_condition;
@@ -42,7 +42,7 @@ impl Miss<'_> {
             fwd_status: Some(StatusCode::NOT_MODIFIED),
             ttl: is_stored.then(|| stored.head().report_ttl(stored.head().current_age(now))),
             stored: is_stored, // also for followers: they got this response
-            detail: private_reason.map(|reason| reason.0).or(self.lag_policy.detail()),
+            detail: private_reason.map(NotStored::token).or(self.lag_policy.detail()),
             ..self.cache_status()
         };
         let mut response = self.serve_cached(stored, now, &status);
@@ -298,7 +298,7 @@ impl Miss<'_> {
         if is_range_status && has_range_condition(request.method, request.headers) {
             return None; // the origin has not seen the client's conditions
         }
-        let reason = private.reason.map(|reason| reason.0);
+        let reason = private.reason.map(NotStored::token);
         let code = Some(response.status());
         let detail = reason.or(self.lag_policy.detail());
         let status = CacheStatus { fwd_status: code, detail, ..self.cache_status() };
@@ -316,7 +316,7 @@ impl Miss<'_> {
         let ttl = Some(stored.head().ttl(now));
         if fallback.is_last_resort() {
             let ttl = ttl.min(Some(0));
-            let detail = Some(NotStoredReason::LAST_RESORT.0);
+            let detail = Some(NotStored::LastResort.token());
             let status = CacheStatus { fwd_status: code, ttl, detail, ..self.cache_status() };
             let copy = last_resort::serve_copy(self.context, stored, &status);
             return self.finish_fallback(copy);

@@ -163,7 +163,7 @@ fn find_dictionary(core: &Arc<Core>, lookup: &CacheLookup<'_>) -> Result<CacheOb
         return Err(DeltaStatus::Pending);
     }
     match core.edge.store.lookup(key.as_str(), &headers, *now) {
-        Lookup::Found(stored) if !stored.head().authorized => Ok(stored),
+        Lookup::Found(stored) if stored.head().needs_no_authorization() => Ok(stored),
         Lookup::Found(_) | Lookup::UriMiss | Lookup::VaryMiss => {
             Err(DeltaStatus::UnknownDictionary)
         }

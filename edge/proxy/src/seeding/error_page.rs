@@ -74,12 +74,7 @@ impl PageRequest {
     /// `public_key`.
     pub(crate) fn find_page(&self) -> Option<Fallback> {
         let Self { core, site, client, .. } = self;
-        // A page that always needs validation may have been generated for one client.
-        let is_shared = |page: &CacheObject| {
-            let head = page.head();
-            let max_use = head.lifetime.max(head.stale_if_error).max(head.stale_if_disconnected);
-            !head.no_cache && !max_use.get().is_zero()
-        };
+        let is_shared = |page: &CacheObject| page.head().may_be_error_page();
         let page =
             self.lookup(&self.key).or_else(|| self.lookup(&self.public_key).filter(is_shared))?;
         Fallback::check(

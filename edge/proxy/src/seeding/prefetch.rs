@@ -23,9 +23,9 @@ use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::header_lines::HeaderFormat as _;
 use meridian_edge_cache::store::key::CacheKey;
-use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_http::server::connection::Connection;
 use meridian_edge_semantics::decide::{Decision, Forward, Fwd, Lookup};
+use meridian_edge_semantics::storable::Obstacle;
 use meridian_edge_site::plan::{Plan, PlanInput};
 use meridian_edge_site::signatures::without_signature;
 use meridian_edge_upstream::body::UpstreamBody;
@@ -437,15 +437,8 @@ impl Prefetcher<'_> {
             return Some(permanent_failure(format!("the origin answered {status}")));
         }
         let cause = last.reason;
-        let transient = [
-            NotStoredReason::NO_MEMORY,
-            NotStoredReason::INCOMPLETE,
-            NotStoredReason::UNKNOWN_AGE,
-            NotStoredReason::SERVER_ERROR,
-            NotStoredReason::LAST_RESORT,
-        ];
-        let reason = format!("the response was not cached: {}", cause.0);
-        Some(if transient.contains(&cause) {
+        let reason = format!("the response was not cached: {cause}");
+        Some(if matches!(cause.classify(), Obstacle::Transfer | Obstacle::Upstream) {
             transient_failure(reason)
         } else {
             permanent_failure(reason)

@@ -13,7 +13,7 @@ use meridian_edge_semantics::coding::can_decode;
 use meridian_edge_semantics::decide::Lookup;
 use meridian_edge_semantics::fallback::{
     FallbackCause, FallbackClient, FallbackConditions, FallbackPermit, StaleLimit,
-    compute_stale_limit, permit_fallback,
+    compute_stale_limit, list_permits, permit_fallback,
 };
 use meridian_edge_semantics::policy::Policy;
 use meridian_edge_semantics::time::Now;
@@ -39,6 +39,48 @@ impl Fallback {
         client: FallbackClient,
         now: Now,
     ) -> Option<Self> {
+        let case = FallbackCase { site, matched, store, stored, failure, client, now };
+        let permit = case.with_conditions(|conditions| {
+            permit_fallback(stored.head(), failure, conditions, &site.policy, now)
+        })??;
+        Some(Self { stored: stored.clone(), permit })
+    }
+
+    pub(crate) fn stored(&self) -> &CacheObject {
+        &self.stored
+    }
+
+    pub fn is_last_resort(&self) -> bool {
+        self.permit == FallbackPermit::LastResort
+    }
+}
+
+/// A cached response, a failure and a client.
+#[derive(Clone, Copy)]
+pub struct FallbackCase<'a> {
+    pub site: &'a Site,
+    pub matched: RuleSet,
+    pub store: &'a Store,
+    pub stored: &'a CacheObject,
+    pub failure: FallbackCause,
+    pub client: FallbackClient,
+    pub now: Now,
+}
+
+impl FallbackCase<'_> {
+    /// For how much longer [`Fallback::check`] would grant `permit`.
+    pub fn find_time_left(self, permit: FallbackPermit) -> Duration {
+        let Self { site, stored, failure, now, .. } = self;
+        let longest = self.with_conditions(|conditions| {
+            let permits = list_permits(stored.head(), failure, conditions, &site.policy, now);
+            permits.filter(|(granted, _)| *granted == permit).map(|(_, time_left)| time_left).max()
+        });
+        longest.flatten().unwrap_or_default()
+    }
+
+    /// `None`: the edge's state rules the response out.
+    fn with_conditions<T>(self, decide: impl FnOnce(FallbackConditions<'_>) -> T) -> Option<T> {
+        let Self { site, matched, store, stored, failure, client, now } = self;
         let loss = site
             .control_loss(matched, now.mono)
             .or_else(|| site.find_unconfirmed_loss(matched, stored));
@@ -51,22 +93,12 @@ impl Fallback {
         {
             return None;
         }
-        let conditions = FallbackConditions {
+        Some(decide(FallbackConditions {
             may_miss_purges: loss == Some(ControlLoss::Revalidate),
             client,
             stale_limit: &|| find_current_stale_limit(site, matched, stored, failure),
             last_resort: &|| find_last_resort_limit(site, matched, stored),
-        };
-        let permit = permit_fallback(stored.head(), failure, conditions, &site.policy, now)?;
-        Some(Self { stored: stored.clone(), permit })
-    }
-
-    pub(crate) fn stored(&self) -> &CacheObject {
-        &self.stored
-    }
-
-    pub fn is_last_resort(&self) -> bool {
-        self.permit == FallbackPermit::LastResort
+        }))
     }
 }
 
@@ -105,17 +137,6 @@ pub fn remove_cookies(headers: &HeaderMap) -> HeaderMap {
     anonymous
 }
 
-/// For how much longer `stored` is a last-resort copy.
-pub fn find_last_resort_time(
-    site: &Site,
-    matched: RuleSet,
-    stored: &CacheObject,
-    now: Now,
-) -> Duration {
-    let limit = find_last_resort_limit(site, matched, stored);
-    if limit.is_zero() { limit } else { stored.head().time_left(limit, now) }
-}
-
 /// How long `stored` may serve as a last-resort copy. Uses the current rules, so that an operator
 /// can start, extend or end that period during an outage.
 fn find_last_resort_limit(site: &Site, matched: RuleSet, stored: &CacheObject) -> Duration {
@@ -129,7 +150,8 @@ fn find_last_resort_limit(site: &Site, matched: RuleSet, stored: &CacheObject) -
 /// Whether a `last_resort` rule applies to `stored`, even one that is added later.
 pub fn follows_last_resort_rules(site: &Site, stored: &CacheObject) -> bool {
     let head = stored.head();
-    let is_copy = head.has_last_resort() || head.fits_last_resort && site.rules.may_raise_limits();
+    let is_copy =
+        head.has_last_resort() || head.may_be_last_resort() && site.rules.may_raise_limits();
     is_copy && stored.body().is_complete() && !stored.is_withdrawn()
 }
 

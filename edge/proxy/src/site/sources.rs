@@ -9,7 +9,7 @@ use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::unkeyed_input::OverriddenParts;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::freshness::LifetimeSource;
-use meridian_edge_semantics::storable::NotStorable;
+use meridian_edge_semantics::storable::NotStored;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::vary::Vary;
@@ -129,7 +129,7 @@ impl SiteRequest<'_> {
         match self.judge(Source::Get, &response, &times).new {
             Ok(head) => self.report_head(sources, &head, now),
             // The function may give a public response the TTL that it lacks.
-            Err(NotStorable::NoLifetime | NotStorable::NoValidator | NotStorable::Status)
+            Err(NotStored::NoLifetime | NotStored::NoValidator | NotStored::Status)
                 if identity.is_anonymous() && !varies_by_edge(&headers) =>
             {
                 let vary = Vary::from_headers(request, &headers, site.policy.language);

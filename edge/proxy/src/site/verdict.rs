@@ -8,7 +8,7 @@ use meridian_edge_cache::store::header_lines::{HeaderFormat as _, HeaderLines};
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::identity::ClientIdentity;
 use meridian_edge_semantics::policy::Policy;
-use meridian_edge_semantics::storable::NotStorable;
+use meridian_edge_semantics::storable::NotStored;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::verdict::{self, Request, Source, Storable, Verdict};
 use meridian_edge_site::compiled::CompiledSite;
@@ -127,7 +127,7 @@ pub fn predict_head(
     headers: &HeaderMap,
     response: &ResponseView<'_>,
     times: &ExchangeTimes,
-) -> Result<StoredHead, NotStorable> {
+) -> Result<StoredHead, NotStored> {
     let identity = &Requester::new(site, matched, headers).identify(target);
     let request = SiteRequest { site, matched, headers, identity, options: None };
     let draft = request.judge(Source::Get, response, times).new?;

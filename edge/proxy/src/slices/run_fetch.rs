@@ -16,7 +16,7 @@ use meridian_edge_semantics::partial::{
     ContentRange, complete_headers, if_range, varies_beyond_cors, varies_by_more,
 };
 use meridian_edge_semantics::ranges::ByteRange;
-use meridian_edge_semantics::storable::NotStorable;
+use meridian_edge_semantics::storable::NotStored;
 use meridian_edge_semantics::validate::Validators;
 use meridian_edge_semantics::vary::Vary;
 use meridian_edge_semantics::verdict::{Source, Storable};
@@ -35,7 +35,7 @@ use crate::state::request_context::RequestContext;
 /// A response with at least the first requested slice.
 struct SliceResponse {
     /// The head of the file.
-    head: Result<Storable, NotStorable>,
+    head: Result<Storable, NotStored>,
     provenance: Provenance,
     /// The headers of the file, as received.
     headers: HeaderMap,
@@ -208,11 +208,11 @@ fn may_continue(
         Ok(head) => is_same(&head.validators, &head.vary),
         // These are precautions. With `private`, the origin itself contradicts the cached head.
         Err(
-            NotStorable::Authorization
-            | NotStorable::Cookie
-            | NotStorable::IdentityHeader
-            | NotStorable::RequestNoStore
-            | NotStorable::SetCookie,
+            NotStored::Authorization
+            | NotStored::Cookie
+            | NotStored::IdentityHeader
+            | NotStored::RequestNoStore
+            | NotStored::SetCookie,
         ) => {
             let view = ResponseView { status: StatusCode::OK, headers: &part.headers };
             let head = context.site_request().build_personal_head(&view, times);

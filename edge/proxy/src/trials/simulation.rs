@@ -21,7 +21,7 @@ use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView, ResponseView
 use meridian_edge_semantics::identity::ClientIdentity;
 use meridian_edge_semantics::invalidate::{invalidated_uris, invalidates};
 use meridian_edge_semantics::reusable;
-use meridian_edge_semantics::storable::NotStorable;
+use meridian_edge_semantics::storable::NotStored;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::validate::Validators;
@@ -425,7 +425,7 @@ fn build_head(
     let is_for_guest = own.is_err();
     let head = match own {
         // The edge would fetch it again as a guest, who most likely gets the same.
-        Err(NotStorable::Cookie) => {
+        Err(NotStored::Cookie) => {
             let identity = &ClientIdentity::default();
             let headers = &remove_cookies(&request.headers);
             let guest = SiteRequest {

@@ -7,10 +7,9 @@ use std::time::{Duration, Instant};
 
 use http::HeaderMap;
 
-use crate::cache_meta::{Audience, Delay};
+use crate::cache_meta::{Audience, Delay, LastResort, Spread};
 use crate::header_edits::RuleEdits;
 use crate::stored::{HeadMut, StoredHead};
-use crate::time::CompactDuration;
 use crate::vary::Vary;
 
 /// A head that may be cached. `F` holds its headers.
@@ -72,12 +71,11 @@ impl<F> Storable<F> {
     }
 
     pub fn forbid_last_resort(&mut self) {
-        self.0.fits_last_resort = false;
-        self.0.last_resort = CompactDuration::default();
+        self.0.last_resort = LastResort::Never;
     }
 
     pub fn keep_in_memory(&mut self) {
-        self.0.memory_only = true;
+        self.0.spread = self.spread.max(Spread::MemoryOnly);
     }
 
     pub fn mark_user_headers(&mut self) {

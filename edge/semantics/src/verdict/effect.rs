@@ -11,7 +11,7 @@ use crate::exchange::{ExchangeTimes, ResponseView};
 use crate::identity::ClientIdentity;
 use crate::lookup::has_header;
 use crate::reusable::may_serve_fresh;
-use crate::storable::{NotStorable, check_directives};
+use crate::storable::{NotStored, check_directives};
 use crate::stored::StoredHead;
 use crate::time::Now;
 
@@ -60,7 +60,7 @@ impl UrlFinding {
     ) -> Self {
         let is_private = || {
             let result = check_directives(directives, response.status, false);
-            matches!(result, Err(NotStorable::NoStore | NotStorable::Private))
+            matches!(result, Err(NotStored::NoStore | NotStored::Private))
         };
         let is_redirect = matches!(response.status.as_u16(), 301..=303 | 307 | 308);
         let kind = match response.status.as_u16() {

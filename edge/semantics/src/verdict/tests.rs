@@ -101,10 +101,10 @@ fn every_credential_keeps_pages_without_caching_headers_out_of_the_cache() {
     let by_default = Policy { default_lifetime: Some(secs(60)), ..Policy::cdn() };
     let strict = Policy { store_with_identity: Some(false), ..Policy::cdn() };
     let rows = [
-        ("Cookie: a=1", Err(NotStorable::Cookie)),
-        ("Authorization: Bearer a", Err(NotStorable::Authorization)),
-        ("X-Api-Key: a", Err(NotStorable::IdentityHeader)),
-        ("X-Auth-Token: a", Err(NotStorable::IdentityHeader)),
+        ("Cookie: a=1", Err(NotStored::Cookie)),
+        ("Authorization: Bearer a", Err(NotStored::Authorization)),
+        ("X-Api-Key: a", Err(NotStored::IdentityHeader)),
+        ("X-Auth-Token: a", Err(NotStored::IdentityHeader)),
         ("User-Agent: a\nSec-Fetch-User: ?1", Ok(())),
     ];
     let public = "Cache-Control: s-maxage=60";
@@ -158,7 +158,7 @@ fn credentials_in_vary_stay_off_the_disk() {
     let response = format!("{PAGE}\nVary: X-Api-Key");
     for (request, memory_only) in [("", false), ("X-Api-Key: a", true)] {
         let head = judge_get(request, &response, &Policy::cdn()).new.unwrap();
-        assert_eq!(head.memory_only, memory_only, "{request}");
+        assert_eq!(!head.may_go_to_disk(), memory_only, "{request}");
     }
 }
 

@@ -14,8 +14,7 @@ use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::key_history::RemovalCause;
 use meridian_edge_cache::store::not_stored::NotStoredEntry;
 use meridian_edge_proxy::site::fallback_check::{
-    Fallback, find_current_stale_limit, find_last_resort_time, follows_last_resort_rules,
-    remove_cookies, select_fallback,
+    follows_last_resort_rules, remove_cookies, select_fallback,
 };
 use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::slices::has_all_slices;
@@ -25,10 +24,11 @@ use meridian_edge_proxy::traffic::targets::is_html_page;
 use meridian_edge_proxy::traffic::tracking::has_tracking_parameter;
 use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::decide::{Decision, Lookup};
-use meridian_edge_semantics::fallback::{FallbackCause, FallbackClient};
+use meridian_edge_semantics::fallback::FallbackPermit;
 use meridian_edge_semantics::freshness::LifetimeSource;
 use meridian_edge_semantics::identity::Credentials as _;
 use meridian_edge_semantics::last_resort::{is_last_resort_status, is_redirect};
+use meridian_edge_semantics::storable::{NotStored, Obstacle};
 use meridian_edge_semantics::time::Now;
 use meridian_edge_site::evaluate;
 use meridian_edge_site::identity::Requester;
@@ -36,7 +36,7 @@ use meridian_edge_site::identity::Requester;
 use crate::admin::outage::assets::resolve_location;
 use crate::admin::outage::tiers::add_tiers;
 use crate::admin::resolve::{
-    ProbeRequest, ResolvedUrl, is_keyed_by_cookie, read_from_disk, resolve_url,
+    ProbeRequest, ResolvedUrl, describe_outage, is_keyed_by_cookie, read_from_disk, resolve_url,
 };
 
 pub(super) fn failure_verdict(reason: Reason, fix: Option<Fix>) -> Verdict {
@@ -162,7 +162,7 @@ fn complete_verdict(
         verdict.varies_by = names.map(ToString::to_string).collect();
     }
     // The redirect of one user may contain a secret.
-    if verdict.survives || stored.as_ref().is_none_or(|stored| !stored.head().is_personal) {
+    if verdict.survives || stored.as_ref().is_none_or(|stored| !stored.head().is_personal()) {
         verdict.location = find_location(edge, resolved, stored.as_ref());
     }
     let verdict = add_tiers(edge, resolved, stored.as_ref(), verdict);
@@ -246,30 +246,20 @@ fn judge_anonymous_copy(
     any_variant: bool,
     now: Now,
 ) -> (Verdict, Option<CacheObject>) {
-    let ResolvedUrl { site, matched, variants, .. } = resolved;
-    let mut selecting = variants.iter().map(|stored| stored.head().vary.to_headers().0);
+    let mut selecting = resolved.variants.iter().map(|stored| stored.head().vary.to_headers().0);
     let anonymous = selecting.rfind(|headers| !headers.contains_key(header::COOKIE));
     let Some(anonymous) = anonymous else { return (explain_absence(edge, resolved), None) };
     let headers = if any_variant { anonymous } else { remove_cookies(&probe.headers) };
     let (verdict, stored) = judge_own_variant(edge, resolved, &headers, now);
     let Some(copy) = stored.as_ref().filter(|_| verdict.survives) else { return (verdict, stored) };
-    let client = describe_client(resolved, &probe.headers).with_other_variant();
-    if Fallback::check(site, *matched, &edge.store, copy, FallbackCause::Disconnected, client, now)
-        .is_none()
-    {
+    let mut case =
+        describe_outage(edge, resolved.site, resolved.matched, &probe.headers, copy, now);
+    case.client = case.client.with_other_variant();
+    let remaining = case.find_time_left(FallbackPermit::LastResort);
+    if remaining.is_zero() {
         return (failure_verdict(Reason::Variant, verdict.fix), stored);
     }
-    let remaining = find_last_resort_time(site, *matched, copy, now);
     (survival_verdict(Reason::LastResort, remaining, Some(Fix::LastResort)), stored)
-}
-
-/// A request without `Accept` stands for a browser's.
-fn describe_client(resolved: &ResolvedUrl<'_>, headers: &HeaderMap) -> FallbackClient {
-    let ResolvedUrl { site, matched, .. } = resolved;
-    let mut client =
-        FallbackClient::new(headers, &Requester::new(site, *matched, headers), &site.policy);
-    client.accepts_html |= !headers.contains_key(header::ACCEPT);
-    client
 }
 
 fn fits_any_cookies(stored: &CacheObject) -> bool {
@@ -313,37 +303,24 @@ fn judge_response(
     if !stored.body().is_complete() && !has_all_slices(edge, stored) {
         return failure_verdict(Reason::Partial, Some(Fix::Seed));
     }
-    let last_resort_time = find_last_resort_time(site, *matched, stored, now);
-    let cause = FallbackCause::Disconnected;
-    let visitor = describe_client(resolved, headers);
-    let check = |stale: &CacheObject| {
-        Fallback::check(site, *matched, &edge.store, stale, cause, visitor, now)
-    };
-    let stale_window =
-        head.stale_while_revalidate.max(head.stale_if_error).max(head.stale_if_disconnected);
-    let raised = find_current_stale_limit(site, *matched, stored, cause).length;
-    let stale_time = head.time_left(stale_window.get().max(raised).min(site.policy.stale_max), now);
+    let case = describe_outage(edge, resolved.site, resolved.matched, headers, stored, now);
+    let stale_time = case.find_time_left(FallbackPermit::Stale);
+    let outage_time = stale_time.max(case.find_time_left(FallbackPermit::LastResort));
     let client = &Requester::new(site, *matched, headers);
-    let (reason, mut remaining) =
+    let (reason, remaining) =
         match evaluate::decide_cache(client, &Method::GET, Lookup::Found(stored.clone()), now) {
-            Decision::Serve { ttl, .. } => (
-                if ttl > 0 { Reason::Fresh } else { Reason::Stale },
-                stale_time.max(last_resort_time),
-            ),
-            Decision::Forward(forward) => match forward.stale.as_ref().and_then(check) {
-                Some(fallback) if fallback.is_last_resort() => {
-                    (Reason::LastResort, last_resort_time)
-                }
-                Some(_) => (Reason::Stale, stale_time.max(last_resort_time)),
-                None => (Reason::Expired, Duration::ZERO),
-            },
-            Decision::Unsatisfiable => (Reason::Expired, Duration::ZERO),
+            Decision::Serve { ttl, .. } => {
+                let limit = head.stale_while_revalidate.get().min(site.policy.stale_max);
+                let reason = if ttl > 0 { Reason::Fresh } else { Reason::Stale };
+                (reason, outage_time.max(head.time_left(limit, now)))
+            }
+            Decision::Forward(forward) if forward.stale.is_some() => {
+                (if stale_time.is_zero() { Reason::LastResort } else { Reason::Stale }, outage_time)
+            }
+            Decision::Forward(_) | Decision::Unsatisfiable => (Reason::Expired, Duration::ZERO),
         };
-    if edge.store.tombstones.has_notice(stored.key(), stored.head()) {
-        remaining = remaining.min(head.time_left(head.stale_while_revalidate.get(), now));
-        if remaining.is_zero() {
-            return failure_verdict(Reason::Withdrawn, None);
-        }
+    if remaining.is_zero() && edge.store.tombstones.has_notice(stored.key(), head) {
+        return failure_verdict(Reason::Withdrawn, None);
     }
     let is_fresh = reason == Reason::Fresh;
     // Neither a request nor a seed replaces a fresh response.
@@ -467,12 +444,12 @@ fn find_not_stored(edge: &Edge, key: &str) -> Option<NotStoredEntry> {
         return find_not_stored(edge, page);
     }
     let last = last?;
-    if !last.had_cookies
-        && !matches!(
-            last.reason.0,
-            "cookie" | "set-cookie" | "status" | "no-lifetime" | "no-validator"
-        )
-    {
+    let has_advice = last.reason == NotStored::Cookie
+        || matches!(
+            last.reason.classify(),
+            Obstacle::SetCookie | Obstacle::Status | Obstacle::NoTtl
+        );
+    if !last.had_cookies && !has_advice {
         return Some(last);
     }
     edge.not_stored.find_anonymous(&key).filter(is_lasting).or(Some(last))
@@ -502,47 +479,43 @@ fn explain_absence(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Verdict {
     let may_start_session =
         not_stored.is_some_and(|entry| entry.had_session || entry.had_cookies && has_sessions());
     let fix = suggest_last_resort(resolved, find_absent_kind(edge, resolved));
-    match not_stored.map(|not_stored| not_stored.reason.0) {
-        Some("status" | "no-lifetime" | "no-validator")
-            if is_redirect && not_stored.is_some_and(|entry| entry.is_no_cache_redirect) =>
-        {
+    let never_cached =
+        failure_verdict(removal.clone().unwrap_or(Reason::NotCached), Some(Fix::Seed));
+    let Some(entry) = not_stored else { return never_cached };
+    let named = Reason::from(entry.reason.token());
+    match entry.reason.classify() {
+        Obstacle::Status | Obstacle::NoTtl if is_redirect && entry.is_no_cache_redirect => {
             failure_verdict(Reason::NoCache, None)
         }
-        Some("status" | "no-lifetime" | "no-validator")
-            if may_start_session && (can_be_copy || is_redirect) =>
-        {
+        Obstacle::Status | Obstacle::NoTtl if may_start_session && (can_be_copy || is_redirect) => {
             failure_verdict(Reason::Cookie, fix.and(Some(Fix::Seed)))
         }
-        Some("status" | "no-lifetime") if is_redirect && !has_ttl && fix.is_some() => {
+        Obstacle::Status | Obstacle::NoTtl
+            if is_redirect
+                && !has_ttl
+                && fix.is_some()
+                && entry.reason != NotStored::NoValidator =>
+        {
             failure_verdict(Reason::Redirect, None)
         }
-        Some("no-lifetime" | "no-validator") if !can_be_copy || is_redirect => {
-            failure_verdict(Reason::Status, None)
-        }
-        Some(reason @ ("no-lifetime" | "no-validator")) => {
+        Obstacle::NoTtl if !can_be_copy || is_redirect => failure_verdict(Reason::Status, None),
+        Obstacle::NoTtl => {
             // With the rule in place, the missing TTL no longer matters.
-            let reason = if fix == Some(Fix::Seed) { Reason::NotCached } else { reason.into() };
+            let reason = if fix == Some(Fix::Seed) { Reason::NotCached } else { named };
             failure_verdict(removal.unwrap_or(reason), fix)
         }
         // A seed would get the same error.
-        Some("status" | "cookie" | "identity-header" | "set-cookie")
+        Obstacle::Status | Obstacle::Credentials | Obstacle::SetCookie
             if status.is_some_and(|status| status.is_client_error()) =>
         {
             failure_verdict(Reason::ErrorStatus, None)
         }
-        Some("set-cookie") => {
-            let may_strip = not_stored.is_some_and(|entry| entry.may_strip_cookies);
-            failure_verdict(
-                Reason::SetCookie,
-                (can_be_copy && may_strip).then_some(Fix::StripCookie),
-            )
+        Obstacle::SetCookie => {
+            let fix = (can_be_copy && entry.may_strip_cookies).then_some(Fix::StripCookie);
+            failure_verdict(Reason::SetCookie, fix)
         }
-        Some(reason @ ("cookie" | "identity-header" | "no-room" | "incomplete")) => {
-            failure_verdict(reason.into(), Some(Fix::Seed))
-        }
-        None | Some("last-resort" | "server-error" | "unknown-fill") => {
-            failure_verdict(removal.unwrap_or(Reason::NotCached), Some(Fix::Seed))
-        }
-        Some(reason) => failure_verdict(reason.into(), None),
+        Obstacle::Credentials | Obstacle::Transfer => failure_verdict(named, Some(Fix::Seed)),
+        Obstacle::Upstream => never_cached,
+        Obstacle::Status | Obstacle::Other => failure_verdict(named, None),
     }
 }

@@ -12,7 +12,7 @@ use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::lookup::has_header;
 use meridian_edge_semantics::partial::{ContentRange, if_range};
-use meridian_edge_semantics::storable::NotStorable;
+use meridian_edge_semantics::storable::NotStored;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::targeted::{CACHING_HEADERS, CDN_CACHE_CONTROL, SURROGATE_CONTROL};
 use meridian_edge_semantics::validate::Validators;
@@ -130,7 +130,7 @@ pub(super) fn predict_guest_head(visit: &RequestContext, headers: &HeaderMap) ->
     let own = visit.site_request();
     let response = &ResponseView { status: StatusCode::OK, headers };
     let refusal = own.judge(Source::Get, response, times).new.err()?;
-    if !matches!(refusal, NotStorable::Cookie | NotStorable::SetCookie) {
+    if !matches!(refusal, NotStored::Cookie | NotStored::SetCookie) {
         return None;
     }
     let mut headers = headers.clone();

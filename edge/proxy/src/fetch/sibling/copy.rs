@@ -16,6 +16,7 @@ use meridian_edge_semantics::cache_meta::Audience;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::identity::ClientIdentity;
 use meridian_edge_semantics::migration::may_be_for_user;
+use meridian_edge_semantics::persisted::HeadFlags;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::vary::Vary;
 use meridian_edge_semantics::verdict::{Source, StaleUse, Storable};
@@ -107,6 +108,7 @@ impl CopyHead {
         now: Now,
     ) -> Self {
         let head = stored.head();
+        let flags = HeadFlags::from_head(head);
         let mut headers = unpack_head(head).original_headers();
         add_tags(tags, &mut headers);
         let (request, response) = head.vary.to_headers();
@@ -126,7 +128,7 @@ impl CopyHead {
             status: head.status.as_u16(),
             headers: Lines::from_map(&headers),
             selecting: [Lines::from_map(&request), Lines::from_map(&response)],
-            memory_only: head.memory_only,
+            memory_only: !head.may_go_to_disk(),
             labels: site.rules.hash_labels(stored.key()),
             initial_age: head.initial_age.get(),
             resident: now.mono.saturating_duration_since(head.arrived),
@@ -136,9 +138,9 @@ impl CopyHead {
             stale_if_disconnected: head.stale_if_disconnected.get(),
             no_cache: head.no_cache,
             may_be_last_resort: head.may_be_last_resort(),
-            audience: head.audience(),
-            is_superseded: head.is_superseded,
-            has_user_headers: Some(head.has_user_headers),
+            audience: flags.audience,
+            is_superseded: flags.is_superseded,
+            has_user_headers: Some(flags.has_user_headers),
         }
     }
 

@@ -333,7 +333,7 @@ impl Import<'_> {
         }
         // Times shift in transit, so they cannot decide between two copies of one response.
         let may_be_same = new_age.abs_diff(old_age) <= AGE_TOLERANCE;
-        if may_be_same && new_rank != old_rank && !old.head().is_superseded {
+        if may_be_same && new_rank != old_rank && old.head().is_latest() {
             return new_rank > old_rank;
         }
         new.head().arrived > old.head().arrived
