@@ -207,16 +207,19 @@ pub struct Breaker {
     /// Range: 400 to 599.
     pub statuses: Vec<u16>,
     /// Whether the breaker rejects all requests when quick responses with these `statuses` have
-    /// opened it, as it does after missing or slow ones. By default it then stops only retries,
+    /// opened it, as it does after missing ones. By default it then stops only retries,
     /// background fetches and requests that have a stale response or another origin.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub refuse_after_errors: bool,
-    /// A request is slow if its response has not started after this time.
+    /// A request is slow if its response has not started after this time. A guest then gets the
+    /// copy of a page that used to be quick.
     /// Range: 10ms to 1h.
     pub slow_call: HumanDuration,
-    /// The breaker opens at this fraction of slow requests.
+    /// The breaker opens at this fraction of slow requests, and a slow probe fails.
+    /// Default: a late response is no failure.
     /// Range: above 0, at most 1.
-    pub slow_share: Ratio,
+    /// Example: `0.8`
+    pub slow_share: Option<Ratio>,
     /// How long the breaker stays open the first time, minus up to a quarter at random.
     /// Range: 10ms to 1h.
     pub cool_down: HumanDuration,
@@ -229,8 +232,11 @@ pub struct Breaker {
     /// Range: 1 to 1000.
     pub probes: NonZeroU32,
     /// A probe without a response after this time has failed.
+    /// Default: 5s with `slow_share`. Otherwise a probe may take as long as any request, and
+    /// another one starts after 5s.
     /// Range: 10ms to 1h.
-    pub probe_timeout: HumanDuration,
+    /// Example: `"5s"`
+    pub probe_timeout: Option<HumanDuration>,
     /// After the breaker closes, the fraction of admitted requests grows to 1 over this time.
     /// After a restart of the origin, 128 concurrent requests are admitted in addition.
     /// Range: 0s to 1h.
@@ -248,11 +254,11 @@ impl Default for Breaker {
             statuses: vec![502, 503, 504], // a 500 is usually the fault of one page
             refuse_after_errors: false,
             slow_call: HumanDuration::secs(5),
-            slow_share: Ratio::new(0.8),
+            slow_share: None,
             cool_down: HumanDuration::secs(1),
             cool_down_max: HumanDuration::secs(10),
             probes: nonzero(3),
-            probe_timeout: HumanDuration::secs(5),
+            probe_timeout: None,
             ramp_up: HumanDuration::secs(5),
         }
     }
@@ -274,11 +280,14 @@ impl Breaker {
             errors,
         );
         check_range(&at.key("probes"), self.probes, NonZeroU32::MIN, nonzero(1_000), errors);
-        check_timeout(&at.key("probe_timeout"), self.probe_timeout, HOUR, errors);
+        if let Some(limit) = self.probe_timeout {
+            check_timeout(&at.key("probe_timeout"), limit, HOUR, errors);
+        }
         check_range(&at.key("ramp_up"), self.ramp_up, HumanDuration::millis(0), HOUR, errors);
-        for (key, share) in [("failure_share", self.failure_share), ("slow_share", self.slow_share)]
+        for (key, share) in
+            [("failure_share", Some(self.failure_share)), ("slow_share", self.slow_share)]
         {
-            if share.get() <= 0.0 {
+            if let Some(share) = share.filter(|share| share.get() <= 0.0) {
                 errors.push(
                     at.key(key).invalid(&share, "must be above 0: the breaker would never close"),
                 );

@@ -141,7 +141,7 @@ fn build_origin_status(edge: &Edge, upstream: &Upstream, is_checked: bool) -> Or
         name: upstream.name.clone(),
         address: upstream.address.clone(),
         shield: upstream.is_shield,
-        up: guard.is_up(now) && !guard.is_unresponsive(now),
+        up: guard.is_preferred(now),
         breaker: BreakerStatus {
             state: breaker.phase.as_str().to_owned(),
             set: breaker.forced.as_str().to_owned(),

@@ -42,7 +42,7 @@ pub(super) fn order_upstreams<'a>(
     }
     if site.config.affinity_cookie.is_some() {
         let is_preferred = |origin: &Upstream| {
-            origin.guard.is_up(core.mono()) && is_chosen(site, client, withheld, origin)
+            origin.guard.is_preferred(core.mono()) && is_chosen(site, client, withheld, origin)
         };
         origins.sort_by_cached_key(|origin| !is_preferred(origin));
     }
@@ -145,7 +145,7 @@ fn order_origins<'a>(
     }
     let now = core.mono();
     let candidate = |is_backup, upstream: &Arc<Upstream>| Candidate {
-        is_up: upstream.guard.is_up(now),
+        is_up: upstream.guard.is_preferred(now),
         is_backup,
         weight: upstream.weight,
         load: upstream.bulkhead.in_flight().saturating_add(upstream.bulkhead.waiting()),

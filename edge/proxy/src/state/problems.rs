@@ -236,7 +236,7 @@ fn check_upstreams(
         } else if upstream.check.has_failed(failures, now) {
             problems.add("origin_unhealthy", name, "connections to this origin fail");
         } else if guard.is_unresponsive(now) && !has_returned {
-            let message = "this origin hangs: several requests in a row got no response within \
+            let message = "this origin hangs: several requests for quick URLs got no response within \
                            breaker.slow_call";
             problems.add("origin_unhealthy", name, message);
         }

@@ -14,9 +14,8 @@
 //! then pass in any state ([`Breaker::admit_past`]), until several calls in a row get no answer.
 //!
 //! # Invariants
-//! - Half-open, at most [`BreakerSettings::probes`] probes are in flight, even if none ever reports.
-//! - It never remains half-open: a probe that does not report in time counts as failed, or is
-//!   replaced if its client was slow.
+//! - Half-open, at most [`BreakerSettings::probes`] probes are in flight that have not timed out.
+//! - A probe that does not report in time counts as failed, or is replaced.
 //! - A call that was admitted in an earlier state causes no transition.
 
 use std::time::{Duration, Instant};
@@ -55,13 +54,14 @@ pub(crate) struct BreakerSettings {
     pub(crate) cool_down_max: Duration,
     /// Number of concurrent probes, which must all succeed to close the breaker. At least 1.
     pub(crate) probes: u32,
-    /// A probe without a report counts as failed after this time.
+    /// A probe without a report has failed after this time, or else makes room for another.
     pub(crate) probe_timeout: Duration,
+    pub(crate) fails_late_probes: bool,
     /// Duration of the ramp after closing.
     pub(crate) ramp_up: Duration,
 }
 
-/// The defaults of the configuration.
+/// The defaults of the configuration, with `slow_share`.
 #[cfg(test)]
 pub(crate) const DEFAULTS: BreakerSettings = BreakerSettings {
     consecutive_failures: 10,
@@ -73,6 +73,7 @@ pub(crate) const DEFAULTS: BreakerSettings = BreakerSettings {
     cool_down_max: Duration::from_secs(10),
     probes: 3,
     probe_timeout: Duration::from_secs(5),
+    fails_late_probes: true,
     ramp_up: Duration::from_secs(5),
 };
 
@@ -150,11 +151,11 @@ pub(crate) enum CallResult {
 /// What a call shows about whether the origin still answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// A quick response with a failure status.
+    /// A response with a failure status.
     Error,
-    /// Another quick response, past the open breaker.
+    /// Another response, past the open breaker.
     Success,
-    /// None, or a slow or incomplete one.
+    /// None, an incomplete one or, with `slow_share`, a slow one.
     Missing,
 }
 
@@ -211,7 +212,7 @@ struct Ramp {
 struct Probe {
     number: u64,
     until: Instant,
-    /// Whether the probe's duration depends only on the origin, not on its client.
+    /// Whether it fails if it is late. Never if its duration depends on its client.
     is_timed: bool,
 }
 
@@ -449,7 +450,8 @@ impl Breaker {
                 }
                 self.probes += 1;
                 let until = now + self.settings.probe_timeout;
-                in_flight.push(Probe { number: self.probes, until, is_timed: true });
+                let is_timed = self.settings.fails_late_probes;
+                in_flight.push(Probe { number: self.probes, until, is_timed });
                 Ok(permit(Some(self.probes)))
             }
         }
@@ -502,7 +504,10 @@ impl Breaker {
             State::HalfOpen { in_flight, succeeded } => {
                 let len_before = in_flight.len();
                 in_flight.retain(|probe| Some(probe.number) != permit.probe);
-                let is_late = in_flight.len() == len_before; // this probe was replaced by another one
+                let is_replaced = in_flight.len() == len_before;
+                let is_first_report = !std::mem::replace(&mut permit.is_counted, true);
+                let may_be_late = permit.is_probe() && !self.settings.fails_late_probes;
+                let is_late = is_replaced && !(may_be_late && is_first_report);
                 match outcome {
                     CallResult::Slow | CallResult::Started | CallResult::Success if is_late => {
                         return None;

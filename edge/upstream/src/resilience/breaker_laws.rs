@@ -21,6 +21,7 @@ const SETTINGS: BreakerSettings = BreakerSettings {
     cool_down_max: Duration::from_secs(10),
     probes: 2,
     probe_timeout: Duration::from_secs(5),
+    fails_late_probes: true,
     ramp_up: Duration::from_secs(4),
 };
 

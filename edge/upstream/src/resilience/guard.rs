@@ -34,6 +34,9 @@ use crate::resilience::health::{self, HealthSignal, HealthTracker};
 use crate::resilience::last_failure::{self, LastFailure};
 use crate::resilience::latency::{AdaptiveTimeout, LatencyHistogram};
 
+/// For a breaker without `probe_timeout`.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+
 #[derive(Debug)]
 pub struct UpstreamGuard {
     name: String,
@@ -42,6 +45,8 @@ pub struct UpstreamGuard {
     failure_statuses: Vec<u16>,
     refuses_after_errors: bool,
     slow_call: Duration,
+    /// Whether `slow_share` is set. Otherwise the breakers do not learn that a call is slow.
+    counts_slow_calls: bool,
     first_byte: FirstByteTimeout,
     breakers: Mutex<BreakerSet>,
     /// Hashes URLs and clients.
@@ -179,6 +184,7 @@ impl UpstreamGuard {
             failure_statuses: unless_shield(&breaker.statuses),
             refuses_after_errors: breaker.refuse_after_errors,
             slow_call: if is_shield { Duration::MAX } else { breaker.slow_call.get() },
+            counts_slow_calls: breaker.slow_share.is_some(),
             first_byte,
             breakers: Mutex::new(breakers),
             hasher: RandomState::default(),
@@ -389,6 +395,11 @@ impl UpstreamGuard {
         self.hang.lock().is_hanging(now)
     }
 
+    /// Whether requests should go to this origin rather than to another.
+    pub fn is_preferred(&self, now: Instant) -> bool {
+        self.is_up(now) && !self.is_unresponsive(now)
+    }
+
     /// Records that a guest has waited for longer than a slow call, for a page that used to be quick.
     pub fn record_overdue_page(&self, now: Instant) {
         if self.hang.lock().record_overdue_page(now) {
@@ -450,11 +461,12 @@ fn breaker_settings(
         window: config.window.get(),
         min_calls: config.min_calls.get(),
         failure_share: config.failure_share.get(),
-        slow_share: config.slow_share.get(),
+        slow_share: config.slow_share.map_or(1.0, |share| share.get()),
         cool_down: config.cool_down.get(),
         cool_down_max: config.cool_down_max.get(),
         probes: config.probes.get(),
-        probe_timeout: config.probe_timeout.get(),
+        probe_timeout: config.probe_timeout.map_or(PROBE_TIMEOUT, |limit| limit.get()),
+        fails_late_probes: config.probe_timeout.is_some() || config.slow_share.is_some(),
         ramp_up: config.ramp_up.get(),
     }
 }
@@ -476,6 +488,8 @@ pub struct UpstreamCall {
     is_past_open: bool,
     /// The breaker has its [`Answer`].
     is_answer_recorded: bool,
+    /// See [`Self::watch_for_hang`].
+    watched: Option<u64>,
     ended: bool,
 }
 
@@ -491,6 +505,7 @@ impl UpstreamCall {
             is_trial: false,
             is_past_open: false,
             is_answer_recorded: false,
+            watched: None,
             ended: false,
         }
     }
@@ -498,6 +513,17 @@ impl UpstreamCall {
     /// See [`PastOpenBreaker`].
     pub const fn is_past_open(&self) -> bool {
         self.is_past_open
+    }
+
+    /// Lets a long wait for this call show a hang, if its URL used to be quick for such a client.
+    /// Call it only for a request that is no long poll.
+    pub fn watch_for_hang(&mut self, has_credentials: bool) {
+        self.watched = Some(self.key.url.wrapping_add(has_credentials.into()));
+    }
+
+    /// Call it before [`Self::report_response`], for a response that may be that of a long poll.
+    pub fn stop_watching(&mut self) {
+        self.watched = None;
     }
 
     /// Records the first answer of this call: an error that comes late stays a slow call.
@@ -512,11 +538,14 @@ impl UpstreamCall {
     /// Reports that the call is already too slow.
     pub(crate) fn report_slow(&mut self, now: Instant) {
         let guard = &self.guard;
-        if !self.ended && guard.hang.lock().record_wait(self.key.path, guard.slow_call, now) {
+        let path = self.key.path;
+        if !self.ended && guard.hang.lock().record_wait(path, self.watched, guard.slow_call, now) {
             guard.record_hang(now);
         }
-        self.record_answer(Answer::Missing, now);
-        self.report(CallResult::Slow, now);
+        if guard.counts_slow_calls {
+            self.record_answer(Answer::Missing, now);
+            self.report(CallResult::Slow, now);
+        }
     }
 
     /// Reports a response with this status after `elapsed`, if that was measured. `Some`: the body
@@ -530,7 +559,9 @@ impl UpstreamCall {
         if self.ended {
             return None;
         }
-        self.guard.hang.lock().record_response(now);
+        let is_quick = elapsed.is_some_and(|elapsed| elapsed < self.guard.slow_call / 2);
+        let watched = self.watched.filter(|_| status.as_u16() < 400);
+        self.guard.hang.lock().record_response(watched, is_quick, now);
         if let Some(elapsed) = elapsed {
             self.guard.latency.lock().record(elapsed, now);
         }
@@ -542,7 +573,8 @@ impl UpstreamCall {
             self.guard.counters.last_failure.record_success(false);
         }
         let is_slow = elapsed.is_some_and(|elapsed| elapsed >= self.guard.slow_call);
-        if is_slow {
+        let counts_as_slow = is_slow && self.guard.counts_slow_calls;
+        if counts_as_slow {
             self.record_answer(Answer::Missing, now);
         }
         if is_failure {
@@ -550,7 +582,7 @@ impl UpstreamCall {
             self.report_failure(status == StatusCode::BAD_GATEWAY && !is_slow, now);
             return None;
         }
-        if is_slow {
+        if counts_as_slow {
             self.report(CallResult::Slow, now);
         } else if self.is_trial && !status.is_server_error() {
             self.guard.record_restart(now);

@@ -29,6 +29,7 @@ const UPSTREAM: &str = r#"
 name = "origin"
 connect_timeout = "30s"
 breaker.refuse_after_errors = true
+breaker.slow_share = 0.8
 retry.enabled = false
 "#;
 

@@ -140,11 +140,12 @@ impl Planner<'_> {
         settings.insert("name".to_owned(), "origin-1".into());
         let site = &self.options.site;
         if !matches!(site, SiteSource::Server(_)) {
-            enable_by_default(&mut settings, "retry", "idempotency_keys");
+            set_default(&mut settings, "retry", "idempotency_keys", true.into());
         }
         // The lessons show a breaker that spares its origin.
         if matches!(site, SiteSource::Sample | SiteSource::Trace(_)) {
-            enable_by_default(&mut settings, "breaker", "refuse_after_errors");
+            set_default(&mut settings, "breaker", "refuse_after_errors", true.into());
+            set_default(&mut settings, "breaker", "slow_share", 0.8.into());
         }
         // Parsing cannot fail: `read_origin_settings` has validated these settings.
         Upstream { s3: self.options.bucket.clone(), ..parse_table(&settings.to_string()) }
@@ -181,9 +182,9 @@ impl Planner<'_> {
     }
 }
 
-fn enable_by_default(settings: &mut toml::Table, table: &str, key: &str) {
+fn set_default(settings: &mut toml::Table, table: &str, key: &str, value: toml::Value) {
     if let Some(table) = settings.entry(table).or_insert(toml::Table::new().into()).as_table_mut() {
-        table.entry(key).or_insert(true.into());
+        table.entry(key).or_insert(value);
     }
 }
 

@@ -5,11 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use http::header::{AUTHORIZATION, COOKIE};
 use http::{HeaderMap, Method, Response, StatusCode};
 use http_body::Body as _;
 use meridian_control_client::traces::span::Span;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::request_body::RequestBody;
+use meridian_edge_semantics::content_kind::ContentKind;
+use meridian_edge_semantics::script_request::is_from_script;
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::exchange::{ExchangeFailure, send_request};
 use meridian_edge_upstream::resilience::bulkhead::{BulkheadFull, RequestKind};
@@ -29,6 +32,7 @@ use crate::fetch::origin_path::reject_for_bucket;
 use crate::fetch::send_options::Urgency;
 use crate::fetch::span;
 use crate::fetch::uncompressed::record_encoding;
+use crate::fetch::upstream_order::is_read;
 
 /// When a response head arrived, and its latency if that is attributable to the upstream.
 struct Arrival {
@@ -120,6 +124,12 @@ impl Attempts<'_> {
         if !core.is_rehearsal() {
             upstream.silence.record_request(started_at);
         }
+        let headers = &self.client.headers;
+        if is_read(self.client) && !is_from_script(headers) {
+            call.watch_for_hang(
+                headers.contains_key(COOKIE) || headers.contains_key(AUTHORIZATION),
+            );
+        }
         let slow_at =
             started_at.checked_add(upstream.guard.slow_call_threshold()).filter(|_| is_timed);
         let mut timer = CallTimer { started_at, deadline, slow_at, call, clock: &*core.edge.clock };
@@ -188,7 +198,7 @@ impl Attempts<'_> {
     fn record_response(
         &self,
         upstream: &Upstream,
-        call: UpstreamCall,
+        mut call: UpstreamCall,
         response: &mut Response<UpstreamBody>,
         &Arrival { at: now, latency }: &Arrival,
         can_fail_over: bool,
@@ -208,6 +218,9 @@ impl Attempts<'_> {
         }
         if call.is_past_open() {
             response.extensions_mut().insert(PastOpenBreaker);
+        }
+        if ContentKind::from_headers(response.headers()) == ContentKind::Other {
+            call.stop_watching();
         }
         if let Some(call) = call.report_response(response.status(), latency, now) {
             response.body_mut().report_to(call, now);
