@@ -292,6 +292,8 @@ pub(crate) fn build_edge(
         journal,
         disk_validity,
         not_stored: NotStoredLog::default(),
+        refusals: Default::default(),
+        media_checks: Default::default(),
         traffic: TrafficAnalytics::new(&traffic, cores),
         trials: Arc::default(),
         memory_files: MemoryFiles::new(config.cache.memory_files),

@@ -7,6 +7,11 @@ use meridian_config::site_rule::networks::Networks as Config;
 
 use crate::countries::Country;
 
+/// The client address of the edge's requests that must show what anyone gets. No office has it, since
+/// its range is retired, and nothing is ever sent to it. Some libraries count the ranges for
+/// documentation as private.
+pub const STRANGER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 88, 99, 1));
+
 /// The networks and countries of a rule.
 #[derive(Debug)]
 pub struct Networks {

@@ -323,7 +323,11 @@ impl<'a> Miss<'a> {
     fn join_or_lead(&mut self) -> CollapseRole {
         // One user's fetch of a guest's image starts the guest check for all.
         if self.tried.is_empty() && self.has_unproven_asset() {
-            return self.join_or_lead_as(&self.key.subkey("users"));
+            let role = self.join_or_lead_as(&self.key.subkey("users"));
+            if !self.is_leader {
+                self.context.core.edge.media_checks.record_use(self.key.as_str());
+            }
+            return role;
         }
         // The cached response is not for this client, so that of another's fetch would not be either.
         if self.forward.is_for_others() || self.has_seen_failure {

@@ -2,13 +2,16 @@
 
 pub(crate) mod announcements;
 pub mod handover;
+mod hash_filter;
 pub mod keep_alive;
 pub mod limit_log;
+pub mod media_checks;
 pub mod miss_count;
 pub mod owner;
 pub mod password_checks;
 pub mod problems;
 pub mod purge_relay;
+pub mod refusals;
 pub(crate) mod request_context;
 pub mod seed_queue;
 pub mod visitor_url;
@@ -78,8 +81,10 @@ use crate::site::{Site, Sites};
 use crate::state::handover::HandoverState;
 use crate::state::keep_alive::KeepAlive;
 use crate::state::limit_log::LimitLog;
+use crate::state::media_checks::MediaChecks;
 use crate::state::password_checks::PasswordChecks;
 use crate::state::purge_relay::PurgeRelay;
+use crate::state::refusals::Refusals;
 use crate::state::seed_queue::SeedQueue;
 use crate::tls::{Tls, unix_time};
 use crate::traffic::TrafficAnalytics;
@@ -145,6 +150,8 @@ pub struct Edge {
     pub collapse: Arc<Collapser>,
     /// Recent reasons why responses were not stored.
     pub not_stored: NotStoredLog,
+    pub refusals: Refusals,
+    pub media_checks: MediaChecks,
     pub traffic: Arc<TrafficAnalytics>,
     pub trials: Arc<Trials>,
     /// URLs to fetch before clients request them.

@@ -57,9 +57,25 @@ impl CacheMeta {
             && !self.is_personal()
     }
 
-    /// Whether it is an asset that users would get after a guest check.
+    /// Whether it is an image, audio or video with a guessed TTL. The origin may send some users
+    /// other bytes, so a guest check proves it only until it expires.
+    #[inline]
+    pub fn is_guessed_media(&self) -> bool {
+        self.kind.is_media() && !self.lifetime_source.is_explicit()
+    }
+
+    /// For a response that a user cannot get: whether a guest check would change that.
     pub fn awaits_guest_check(&self) -> bool {
-        self.kind.is_static_asset() && self.audience == Audience::Anonymous
+        match self.audience {
+            Audience::Anyone => self.is_guessed_media(),
+            Audience::Anonymous => self.kind.is_static_asset(),
+            Audience::AfterRevalidation => false,
+        }
+    }
+
+    /// Whether users still get it after a guest has revalidated it.
+    pub(crate) fn stays_proven(&self) -> bool {
+        self.audience == Audience::Anyone && !self.is_guessed_media()
     }
 
     /// Whether a guest's request may fetch it again, or more of it, in place of a user's.
@@ -104,8 +120,7 @@ impl<F> StoredHead<F> {
     /// Whether a `response` to its revalidation needs no new guest check. A server that ignores
     /// conditions sends the same version again.
     pub fn proves(&self, response: &HeaderMap) -> bool {
-        self.audience == Audience::Anyone
-            && self.validators.is_same_version(&Validators::from_headers(response))
+        self.stays_proven() && self.validators.is_same_version(&Validators::from_headers(response))
     }
 
     /// Whether any client may get it as the site's error page. A page that always needs validation

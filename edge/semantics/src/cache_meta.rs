@@ -120,6 +120,12 @@ impl CacheMeta {
         self.audience == Audience::AfterRevalidation
     }
 
+    /// Whether it was cached with a time in which it replaces an unreachable origin.
+    pub fn covers_outages(&self) -> bool {
+        matches!(self.last_resort, LastResort::For(_))
+            || !self.stale_if_disconnected.get().is_zero()
+    }
+
     pub fn may_go_to_disk(&self) -> bool {
         self.spread == Spread::Anywhere
     }

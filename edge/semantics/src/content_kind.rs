@@ -51,6 +51,12 @@ impl ContentKind {
         !matches!(self, Self::Page | Self::Other)
     }
 
+    /// Whether it is an image, audio or video.
+    #[inline]
+    pub fn is_media(self) -> bool {
+        matches!(self, Self::Image | Self::Media)
+    }
+
     /// Whether it is a script, style sheet or font. Unlike images and videos, applications do not
     /// replace these with a placeholder for guests, or count their views.
     pub fn is_site_code(self) -> bool {

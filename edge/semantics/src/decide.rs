@@ -156,7 +156,11 @@ pub fn check_audience<F, S: AsRef<StoredHead<F>> + Clone>(
         Decision::Forward(_) | Decision::Unsatisfiable => return decision,
     };
     let is_passed_by = stored.as_ref().is_passed_by(request.headers);
-    if !is_passed_by && admits(stored.as_ref(), client, policy) {
+    // Only a user's own request shows that the origin sends it another image than a guest.
+    let has_lost_proof = matches!(decision, Decision::Forward(_))
+        && stored.as_ref().is_guessed_media()
+        && !client.is_guest(policy);
+    if !is_passed_by && !has_lost_proof && admits(stored.as_ref(), client, policy) {
         return decision;
     }
     // A guest's page may be better than an error, but a guest's error is not.

@@ -56,6 +56,8 @@ pub enum NotStored {
     NoLifetime,
     /// Needs validation before reuse, but has no validator.
     NoValidator,
+    /// It has no TTL, the origin has refused a client nearby, and the stranger has not got it.
+    Restricted,
     /// The body exceeds `cache.max_body` or `cache.in_flight`.
     MaxBody,
     /// No memory is available for the body now (`cache.in_flight`, `memory.limit`).
@@ -111,6 +113,7 @@ impl NotStored {
             Self::NotShared => "not-shared",
             Self::NoLifetime => "no-lifetime",
             Self::NoValidator => "no-validator",
+            Self::Restricted => "restricted",
             Self::MaxBody => "max-body",
             Self::NoMemory => "no-room",
             Self::ServerError => "server-error",
@@ -143,6 +146,7 @@ impl NotStored {
             | Self::VaryByEdge
             | Self::Script
             | Self::NotShared
+            | Self::Restricted
             | Self::MaxBody => Obstacle::Other,
         }
     }

@@ -5,7 +5,6 @@
 use http::StatusCode;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, DATE, HeaderMap, VARY};
 
-use crate::cache_meta::Audience;
 use crate::derived::add_vary;
 use crate::exchange::{ExchangeTimes, ResponseView};
 use crate::hop_by_hop::remove_hop_by_hop;
@@ -64,7 +63,7 @@ impl Update {
             vary,
             was_authorized: old.authorized,
             was_last_resort: old.may_be_last_resort(),
-            was_for_anyone: old.audience == Audience::Anyone,
+            was_for_anyone: old.stays_proven(),
             had_user_headers: old.has_user_headers,
             inherits_ttl,
         }

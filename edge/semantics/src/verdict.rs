@@ -12,7 +12,7 @@ use http::header::{AUTHORIZATION, SET_COOKIE, VARY};
 
 use crate::audience::has_public_ttl;
 use crate::cache_control::CacheControl;
-use crate::cache_meta::{Audience, LastResort, Spread};
+use crate::cache_meta::{Audience, CacheMeta, LastResort, Spread};
 use crate::coding::has_keyed_codings;
 use crate::exchange::{ExchangeTimes, ResponseView};
 use crate::freshness::LifetimeSource;
@@ -97,6 +97,25 @@ impl Verdict {
         self.last_resort = None;
         if self.new.is_ok() {
             self.new = Err(NotStored::NotShared);
+        }
+    }
+
+    /// The response, if it would reach other clients only in an outage: without the origin's check.
+    pub fn find_unchecked_copy(&self) -> Option<&CacheMeta> {
+        let head = match &self.new {
+            Ok(head) => &head.meta,
+            Err(_) => &self.last_resort.as_ref()?.meta,
+        };
+        head.needs_own_fetch().then_some(head)
+    }
+
+    /// Keeps such a response from becoming a copy, because the origin may have sent it only to this
+    /// client's address.
+    pub fn forbid_copy(&mut self) {
+        self.last_resort = None;
+        match &mut self.new {
+            Ok(head) if !head.covers_outages() => head.forbid_last_resort(),
+            Ok(_) | Err(_) => self.new = Err(NotStored::Restricted),
         }
     }
 

@@ -6,6 +6,7 @@
 use std::net::IpAddr;
 
 use meridian_edge_access::countries::Country;
+use meridian_edge_access::networks::STRANGER;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Visitor {
@@ -22,6 +23,12 @@ pub struct Visitor {
 impl Visitor {
     pub const UNKNOWN: Self =
         Self { address: None, country: None, is_behind_balancer: false, request_id: [0; 16] };
+
+    /// The [`STRANGER`], who has no country, with this request ID.
+    #[must_use]
+    pub fn to_stranger(self) -> Self {
+        Self { address: Some(STRANGER), request_id: self.request_id, ..Self::UNKNOWN }
+    }
 
     /// Formats the visitor as a header value for a shield. `None`: the address is unknown.
     pub fn format(&self) -> Option<String> {

@@ -121,6 +121,7 @@ pub fn explain_reason(reason: &str) -> String {
         "no-validator" => "it must be revalidated but has no ETag or Last-Modified",
         "max-body" => "it is larger than cache.max_body",
         "no-room" => "there was no memory for it (cache.in_flight, memory.limit)",
+        "restricted" => "it has no TTL, and the origin refuses some clients there",
         "vary-by-edge" => "it varies by a header that only the edge sets",
         "script" => "a script has requested it, and it is HTML without a stated TTL",
         "server-error" => "it is a server error",

@@ -11,6 +11,7 @@ use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
 use meridian_edge::recording::Exchange;
+use meridian_edge_access::networks::STRANGER;
 use meridian_edge_base::message::body_sample::BodySample;
 use meridian_edge_semantics::identity::is_credential_header;
 use tokio::io::AsyncWriteExt as _;
@@ -21,10 +22,6 @@ use tokio::time::timeout;
 /// A larger response is not compared.
 const MAX_BODY: usize = 32 << 20;
 const TIMEOUT: Duration = Duration::from_secs(30);
-
-/// A client address that no office has: its range is retired. Nothing is ever sent to it. Some
-/// libraries count the ranges for documentation as private.
-const STRANGER: Ipv4Addr = Ipv4Addr::new(192, 88, 99, 1);
 
 /// Any language but English that a site is likely to have.
 const LANGUAGES: &str = "de,fr,es,nl,it,pt,pt-BR,pl,ru,uk,cs,sk,sv,da,nb,no,fi,et,lv,lt,hu,ro,bg,el,hr,sl,sr,\

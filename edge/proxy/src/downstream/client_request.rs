@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::mem;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv6Addr};
 use std::ops::Deref;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use http::header::{HeaderName, HeaderValue};
 use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode, Uri, Version, header};
+use meridian_edge_access::networks::STRANGER;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::header_kinds::HeaderKinds;
 use meridian_edge_base::message::host;
@@ -139,11 +140,9 @@ impl ClientRequest {
         }
     }
 
-    /// Builds an anonymous GET from the edge itself for the same URL, with this `plan` and these
-    /// `headers`, and an address that no origin trusts.
-    pub(crate) fn to_anonymous(&self, plan: Plan, headers: HeaderMap, now: Instant) -> Self {
-        let address = Ipv4Addr::UNSPECIFIED.into();
-        let visitor = Visitor { address: self.visitor.address.map(|_| address), ..self.visitor };
+    /// Builds a GET from the [`STRANGER`] for the same URL, with this `plan` and these `headers`.
+    pub(crate) fn to_stranger(&self, plan: Plan, headers: HeaderMap, now: Instant) -> Self {
+        let visitor = self.visitor.to_stranger();
         Self {
             facts: RequestFacts { plan, visitor, ..RequestFacts::NONE },
             method: Method::GET,
@@ -156,7 +155,7 @@ impl ClientRequest {
             accepts_trailers: false,
             scheme: self.scheme,
             public_url: self.public_url.clone(),
-            address,
+            address: STRANGER,
             trusted: false,
             interims: None,
             received_at: now,
@@ -174,7 +173,7 @@ impl ClientRequest {
 
     /// Builds a GET from the same client with these `headers`, for a fetch that outlives the request.
     pub(crate) fn to_background(&self, headers: HeaderMap, now: Instant) -> Self {
-        let mut request = self.to_anonymous(Plan::EMPTY, headers, now);
+        let mut request = self.to_stranger(Plan::EMPTY, headers, now);
         request.facts.clone_from(&self.facts);
         request.literal_target.clone_from(&self.literal_target);
         request.version = self.version;

@@ -15,6 +15,7 @@ use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::collapse::fetch_result::{Provenance, Storage};
 use crate::fetch::recheck::start_recheck;
+use crate::fetch::stranger::{record_refusal, restrict_copy};
 use crate::fetch::{Fetch, Judged};
 use crate::site::verdict::SiteRequest;
 use crate::state::RequestSource;
@@ -33,6 +34,7 @@ impl Fetch {
                 verdict.require_stated_ttl();
             }
         }
+        restrict_copy(context, key, &mut verdict);
         let replaced_for = verdict.new.is_ok().then_some(&context.client.headers);
         context.apply_finding(key, self.ticket(), &verdict.old, fill, replaced_for);
         let mut provenance = Provenance::new(leader.flight.stamp(), forward, fill);
@@ -134,6 +136,7 @@ impl RequestContext {
         {
             return;
         }
+        record_refusal(self, key, finding);
         let mut finding =
             if self.site.auth.is_empty() { *finding } else { finding.with_forward_auth() };
         if finding.withdraws_page(self.identity()) && self.ignores_private(key) {

@@ -122,6 +122,9 @@ fn find_anonymous_copy(
         return None;
     }
     let copy = look_up(context, key, matched, &remove_cookies(&client.headers), cause)?;
+    if is_closed_to(context, &copy) {
+        return None;
+    }
     let client = context.fallback_client().with_other_variant();
     Fallback::check(site, matched, &core.edge.store, &copy, cause, client, core.now())
 }
@@ -199,6 +202,9 @@ fn check_fallback(
     failure: FallbackCause,
 ) -> Option<Fallback> {
     let RequestContext { core, site, client, .. } = context;
+    if is_closed_to(context, stored) {
+        return None;
+    }
     let matched = client.plan.rules();
     Fallback::check(
         site,
@@ -209,4 +215,14 @@ fn check_fallback(
         context.fallback_client(),
         core.now(),
     )
+}
+
+/// Whether the origin would probably refuse this client the page, for its address.
+fn is_closed_to(context: &RequestContext, stored: &CacheObject) -> bool {
+    stored.head().needs_own_fetch()
+        && context
+            .core
+            .edge
+            .refusals
+            .excludes(context.locate(stored.key()), || context.find_network())
 }

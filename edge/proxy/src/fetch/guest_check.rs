@@ -3,7 +3,8 @@
 //! A browser gets its cookies with the first page, so it never requests an asset anonymously. If
 //! cookies alone kept a response out of the cache, the edge repeats the request
 //! [as a guest](super::guest_request), and caches that response if it is the same. Once it has
-//! expired, [only the guest's request](crate::miss) is sent.
+//! expired, [only the guest's request](crate::miss) is sent, except for
+//! [media with a guessed TTL](crate::state::media_checks).
 //!
 //! # Invariants
 //! - The client's request goes first, and its response is never cached.
@@ -27,8 +28,10 @@ use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::header_lines::unpack_head;
 use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::decide::{Forward, Fwd};
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
+use meridian_edge_semantics::last_resort::is_redirect;
 use meridian_edge_semantics::partial::{complete_headers, if_range};
 use meridian_edge_semantics::storable::NotStored;
 use meridian_edge_semantics::targeted::CACHING_HEADERS;
@@ -46,6 +49,7 @@ use crate::fetch::guest_check::expected::{
 };
 use crate::fetch::guest_request::build_guest_context;
 use crate::fetch::request_head::{Condition, Purpose};
+use crate::fetch::revalidation::is_private;
 use crate::fetch::slice_run::SlicedBody;
 use crate::fetch::storing::check_size;
 use crate::fetch::{Fetch, ReceivedHead};
@@ -65,8 +69,15 @@ pub(crate) fn follow_uncached(
     if visit.identity().is_anonymous() || ShieldFill::from_response(response).is_some() {
         return;
     }
-    let Some(expected) = describe_response(visit, response) else { return };
     let RequestContext { core, site, client, .. } = visit;
+    if is_personal_media(forward, response) {
+        return core.edge.media_checks.record_personal(key.as_str());
+    }
+    let Some(expected) = describe_response(visit, response) else { return };
+    // The check has the client's address, so it cannot make a copy where that may matter.
+    if !expected.has_ttl && core.edge.refusals.has_refusal(visit.locate(key.as_str())) {
+        return;
+    }
     let now = core.mono();
     if core.is_rehearsal() || core.edge.collapse.is_uncacheable(&build_flight_key(key), now) {
         return;
@@ -74,8 +85,13 @@ pub(crate) fn follow_uncached(
     let Some(folder) = site.guest_checks.open_folder(&client.target, expected.kind, now) else {
         return;
     };
+    let is_cached = is_cached(visit, key, &expected);
+    if !is_cached && expected.is_guessed_media && !core.edge.media_checks.admit_check(key.as_str())
+    {
+        return;
+    }
     let is_first_request = expected.has_ttl && excuse_cookies(visit, key, forward);
-    if is_cached(visit, key, &expected) {
+    if is_cached {
         return;
     }
     let announcement = expected.has_ttl.then(|| site.guest_checks.announce(key, now)).flatten();
@@ -90,6 +106,14 @@ pub(crate) fn follow_uncached(
         _announcement: announcement,
     };
     response.body_mut().take_sample(build_sample(0..length, is_gzip, |hash| check.start(hash)));
+}
+
+/// Whether a user got its own response at the URL of an image, audio or video.
+fn is_personal_media(forward: &Forward<CacheObject>, response: &Response<UpstreamBody>) -> bool {
+    let is_media = forward.stale.as_ref().is_some_and(|old| old.head().is_guessed_media())
+        || ContentKind::from_headers(response.headers()).is_media();
+    let status = response.status();
+    is_media && status.as_u16() < 400 && (is_redirect(status) || is_private(response.headers()))
 }
 
 fn build_sample(
@@ -165,18 +189,20 @@ impl Check {
         if is_cached(visit, key, expected) {
             return fetch.leader.flight.complete(FetchResult::Retry);
         }
-        let mut has_answer = false;
-        let is_equal = fetch_and_compare(fetch, expected, hash, &mut has_answer).await.is_some();
+        let outcome = fetch_and_compare(fetch, expected, hash).await;
         // A copy that this client cannot use would be fetched again for each of its requests.
-        if is_equal && find_copy(visit, key).is_some() {
+        if outcome == CheckOutcome::Equal && find_copy(visit, key).is_some() {
             return turn.record_success();
         }
         debug!(%key, "not cached: a guest gets another response");
         self.blame_cookies();
         core.edge.collapse.mark_uncacheable(&fetch.leader.key, core.mono());
         // An equal response may have expired or been purged meanwhile, which is no refusal.
-        if has_answer && !is_equal {
+        if matches!(outcome, CheckOutcome::Different | CheckOutcome::Refused) {
             turn.record_refusal(core.mono());
+        }
+        if outcome == CheckOutcome::Different && expected.is_guessed_media {
+            core.edge.media_checks.record_personal(key.as_str());
         }
     }
 
@@ -200,15 +226,20 @@ impl Check {
     }
 }
 
-/// Caches the guest's response if it has the expected `hash`. `None`: it has not. Sets
-/// `has_answer` unless the origin has failed.
-async fn fetch_and_compare(
-    fetch: &Fetch,
-    expected: &Expected,
-    hash: u128,
-    has_answer: &mut bool,
-) -> Option<()> {
-    let RequestContext { core, site, .. } = &fetch.context;
+/// What the guest got, next to the client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum CheckOutcome {
+    Equal,
+    /// A 200 or 206 that is not the same, or may not be cached.
+    Different,
+    /// Another status.
+    Refused,
+    OriginFailed,
+}
+
+/// Caches the guest's response if it has the expected `hash`.
+async fn fetch_and_compare(fetch: &Fetch, expected: &Expected, hash: u128) -> CheckOutcome {
+    let site = &fetch.context.site;
     // Of a file in slices, only the compared bytes are fetched now.
     let sliced = expected.part.as_ref().filter(|part| {
         part.file_length > site.ranges.slice_above && if_range(&expected.validators).is_some()
@@ -217,13 +248,33 @@ async fn fetch_and_compare(
         HeaderValue::try_from(format!("bytes={}-{}", bytes.start, bytes.end - 1)).ok()
     });
     let purpose = range.as_ref().map_or(Purpose::Store, |it| Purpose::Part(it, Condition::Always));
-    let received = fetch.send_request(|_| purpose).await.map_err(|error| fetch.fail(error)).ok()?;
+    let received = match fetch.send_request(|_| purpose).await {
+        Ok(received) => received,
+        Err(error) => {
+            fetch.fail(error);
+            return CheckOutcome::OriginFailed;
+        }
+    };
     let status = received.reply.response.status();
-    *has_answer = !matches!(status.as_u16(), 502..=504);
     if !matches!(status, StatusCode::OK | StatusCode::PARTIAL_CONTENT) {
         apply_to_older_copy(fetch, &received);
-        return None;
+        let has_failed = matches!(status.as_u16(), 502..=504);
+        return if has_failed { CheckOutcome::OriginFailed } else { CheckOutcome::Refused };
     }
+    let stored = store_if_equal(fetch, expected, hash, received, sliced).await;
+    stored.map_or(CheckOutcome::Different, |()| CheckOutcome::Equal)
+}
+
+/// `sliced` is the part that was requested, if any. `None`: the response is not the same.
+async fn store_if_equal(
+    fetch: &Fetch,
+    expected: &Expected,
+    hash: u128,
+    received: ReceivedHead<'_>,
+    sliced: Option<&Part>,
+) -> Option<()> {
+    let core = &fetch.context.core;
+    let status = received.reply.response.status();
     let (bytes, file_length) = locate_body(&received.reply.response)?;
     let mut headers = received.reply.response.headers().clone();
     if status == StatusCode::PARTIAL_CONTENT {

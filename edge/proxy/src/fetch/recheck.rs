@@ -1,25 +1,17 @@
 //! Rechecks whether the origin denies a withdrawn page to everyone.
 //!
 //! A single rejection may come from a bot filter rather than from a restricted page. So the edge
-//! withdraws the page immediately, and then requests it without the client's headers and address.
+//! withdraws the page immediately, and then requests it as [the stranger](super::stranger).
 //!
 //! # Invariants
-//! - The body of that response is never used: the origin may trust the edge's address.
+//! - Only the head of that response is used.
 //! - One recheck runs for a key at a time, within `cache.max_background`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use http::header::{HeaderMap, HeaderValue, USER_AGENT};
-use http::{Method, Response, StatusCode};
-use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::request_body::RequestBody;
-use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_cache::store::key::CacheKey;
-use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
-use meridian_edge_semantics::identity::is_credential_header;
-use meridian_edge_semantics::verdict::Source;
-use meridian_edge_upstream::body::UpstreamBody;
 
 use crate::collapse::flight::FetchPurpose;
 use crate::collapse::{CollapseRole, JoinFilter, LeaderGuard};
@@ -28,6 +20,7 @@ use crate::fetch::attempts::send_upstream;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::send_options::SendOptions;
 use crate::fetch::source_rank::{find_withdrawn_rank, read_rank};
+use crate::fetch::stranger::{build_stranger_context, record_response};
 use crate::state::request_context::RequestContext;
 
 /// Max attempts per recheck. It is repeated if another rejection supersedes it.
@@ -38,7 +31,7 @@ const MAX_ATTEMPTS: usize = 3;
 pub(super) fn start_recheck(rejected: &RequestContext, key: &CacheKey) {
     let core = &rejected.core;
     let Some(leader) = lead_recheck(rejected, key) else { return };
-    let context = build_anonymous_context(rejected, key);
+    let context = build_stranger_context(rejected, key, |_| false);
     let permit = Arc::clone(&core.edge.background).try_acquire_owned();
     let (Some(context), Ok(permit)) = (context, permit) else {
         core.edge.announce_tombstone(key);
@@ -65,29 +58,6 @@ fn lead_recheck(context: &RequestContext, key: &CacheKey) -> Option<LeaderGuard>
     Some(leader)
 }
 
-/// `None`: no request without credentials has this key, so it cannot be rechecked.
-fn build_anonymous_context(rejected: &RequestContext, key: &CacheKey) -> Option<RequestContext> {
-    let RequestContext { core, site, client, .. } = rejected;
-    let plan = match rejected.find_cookieless_key() {
-        Some(cookieless) if cookieless.key == *key => cookieless.plan,
-        _ if client.method == Method::GET => client.plan.clone(),
-        _ => rejected.plan_get(&Destination::resolve(&client.to_uri()?), client.plan.clone()),
-    };
-    let matched = plan.rules();
-    let keyed = client
-        .headers
-        .iter()
-        .filter(|(name, _)| site.rules.is_key_header(matched, name) && !is_credential_header(name));
-    let mut headers: HeaderMap = keyed.map(|(name, value)| (name.clone(), value.clone())).collect();
-    headers.entry(USER_AGENT).or_insert(HeaderValue::from_static("meridian-recheck"));
-    let mut anonymous = client.to_anonymous(plan, headers, core.mono());
-    if anonymous.build_key(site)? != *key {
-        return None;
-    }
-    anonymous.facts.bypasses_shield = true;
-    Some(RequestContext::new(core, site, anonymous, WithheldHeaders::default()))
-}
-
 async fn recheck(
     context: &RequestContext,
     key: &CacheKey,
@@ -107,12 +77,12 @@ async fn recheck(
         drop(leader);
         let Ok(received) = received else { return RecheckResult::Failed };
         let status = received.response.status();
-        if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
+        let times = &received.times(sent, core.now());
+        let Some(is_public) = record_response(context, key, &received.response, times) else {
             return RecheckResult::Failed;
-        }
-        if read_rank(received.response.headers()) > rank.min(find_withdrawn_rank(context, key))
-            || !is_public(context, &received.response, &received.times(sent, core.now()))
-        {
+        };
+        let lowest_rank = rank.min(find_withdrawn_rank(context, key));
+        if !is_public || read_rank(received.response.headers()) > lowest_rank {
             store.drop_withdrawn(key);
             return RecheckResult::Confirmed;
         }
@@ -126,14 +96,4 @@ async fn recheck(
         }
     }
     RecheckResult::Skipped
-}
-
-fn is_public(
-    context: &RequestContext,
-    response: &Response<UpstreamBody>,
-    times: &ExchangeTimes,
-) -> bool {
-    let view = ResponseView { status: response.status(), headers: response.headers() };
-    let verdict = context.site_request().judge(Source::Get, &view, times);
-    view.status.as_u16() < 400 && (verdict.new.is_ok() || verdict.last_resort.is_some())
 }

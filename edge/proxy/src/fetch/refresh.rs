@@ -20,7 +20,7 @@ use meridian_edge_site::plan::Plan;
 use tokio::time::timeout;
 
 use crate::collapse::fetch_result::FetchResult;
-use crate::collapse::flight::FetchPurpose;
+use crate::collapse::flight::{FetchPurpose, Flight};
 use crate::collapse::{CollapseRole, JoinFilter};
 use crate::fetch;
 use crate::fetch::Fetch;
@@ -55,14 +55,18 @@ pub(crate) fn start_refresh(visit: &RequestContext, key: &CacheKey, stale: &Cach
     let fetching = fetch::run(Fetch { context, key: key.clone(), forward, leader });
     drop(core.tasks.spawn(async move {
         fetching.await;
-        // A last-resort copy is taken while its response is read.
-        if let Some(FetchResult::ForLeader(private)) = flight.result()
-            && let Some(response) = private.take()
-        {
-            timeout(COPY_TIMEOUT, response.into_body().finish_copy()).await.ok();
-        }
+        finish_copy(&flight).await;
         drop(permit);
     }));
+}
+
+/// Reads the response of a fetch without a client, since a last-resort copy is taken meanwhile.
+pub(super) async fn finish_copy(flight: &Flight) {
+    if let Some(FetchResult::ForLeader(private)) = flight.result()
+        && let Some(response) = private.take()
+    {
+        timeout(COPY_TIMEOUT, response.into_body().finish_copy()).await.ok();
+    }
 }
 
 /// `None`: the client has no credentials, or needs them to get a new version of `stale`.

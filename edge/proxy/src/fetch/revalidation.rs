@@ -49,7 +49,7 @@ pub(crate) fn merge_headers(
     Update::merge(&old, &context.client.headers, &newer, context.site.policy.language)
 }
 
-fn is_private(response: &HeaderMap) -> bool {
+pub(super) fn is_private(response: &HeaderMap) -> bool {
     let directives = CacheControl::from_headers(response);
     directives.no_store || directives.private.is_unqualified()
 }

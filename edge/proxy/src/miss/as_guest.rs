@@ -18,6 +18,7 @@ use crate::state::request_context::RequestContext;
 impl Miss<'_> {
     /// Waits for a guest check, and returns the response that it has cached.
     pub(super) async fn wait_for_check(&mut self, mut check: Pending) -> Option<Response<Body>> {
+        self.context.core.edge.media_checks.record_use(self.key.as_str());
         timeout_at(check.until.into(), check.ended.changed()).await.ok();
         self.look_up_again()
     }

@@ -152,6 +152,9 @@ fn search_cache<'a>(session: &'a Session<'_, '_>, key: &'a str) -> CacheLookup<'
         (disk, from_disk) = disk_read::look_up(core, site, key, view.headers, decide_among);
         decision = from_disk.unwrap_or(decision);
     }
+    if matches!(&decision, Decision::Serve { stored, .. } if stored.head().is_guessed_media()) {
+        core.edge.media_checks.record_use(key);
+    }
     trial::record_decision(request, &decision);
     state.cache_sources().inspect(|sources| sources.add_key(key));
     let header_edits = edits.headers(site);

@@ -42,7 +42,7 @@ pub async fn download_page(core: &Arc<Core>, url: String) -> Option<Bytes> {
         return None;
     }
     // A seed has the loopback address, which the origin may trust.
-    let mut client = seed.to_anonymous(seed.plan.clone(), seed.headers.clone(), core.mono());
+    let mut client = seed.to_stranger(seed.plan.clone(), seed.headers.clone(), core.mono());
     client.facts.bypasses_shield = true;
     let context = fetcher.build_context(&Arc::new(client));
     let download = async {

@@ -132,7 +132,7 @@ impl GuestChecks {
 }
 
 /// Segments with a digit are mostly IDs or dates, so `/users/7/` and `/users/8/` are one folder.
-fn hash_folder(target: &str) -> u64 {
+pub(crate) fn hash_folder(target: &str) -> u64 {
     let path = target.split('?').next().unwrap_or(target);
     let folder = path.rsplit_once('/').map_or("", |(folder, _)| folder);
     let mut hasher = Xxh3Default::new();

@@ -1,5 +1,6 @@
 //! The context of a request that needs an upstream.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -37,6 +38,7 @@ use crate::downstream::request_state::RequestState;
 use crate::site::Site;
 use crate::site::verdict::SiteRequest;
 use crate::state::miss_count::{choose_cause, count_miss};
+use crate::state::refusals::Place;
 use crate::state::{Core, owner};
 use crate::traffic::findings::MissDetail;
 use crate::traffic::outcome::Outcome;
@@ -299,6 +301,15 @@ impl RequestContext {
     pub(crate) fn list_fallback_keys(&self) -> Vec<CacheKey> {
         let cookieless = self.find_cookieless_key().map(|found| found.key);
         self.client.build_key(&self.site).into_iter().chain(cookieless).collect()
+    }
+
+    /// The client's address or IPv6 network, also behind trusted proxies.
+    pub(crate) fn find_network(&self) -> IpAddr {
+        self.client.client_network(|address| self.core.edge.is_trusted_proxy(address))
+    }
+
+    pub(crate) fn locate<'a>(&'a self, key: &'a str) -> Place<'a> {
+        Place { site: &self.site.name, key, target: &self.client.target }
     }
 
     pub(crate) fn requester(&self) -> Requester<'_> {

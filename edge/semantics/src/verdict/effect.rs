@@ -8,7 +8,7 @@ use http::{HeaderMap, StatusCode};
 
 use crate::cache_control::CacheControl;
 use crate::exchange::{ExchangeTimes, ResponseView};
-use crate::identity::ClientIdentity;
+use crate::identity::{ClientIdentity, Credentials as _};
 use crate::lookup::has_header;
 use crate::reusable::may_serve_fresh;
 use crate::storable::{NotStored, check_directives};
@@ -31,6 +31,7 @@ pub enum CacheEffect {
 pub struct UrlFinding {
     kind: Kind,
     is_redirect: bool,
+    is_denial: bool,
     /// The status of the response, if it is cached itself.
     stored_status: Option<StatusCode>,
     sent_at: Instant,
@@ -76,6 +77,7 @@ impl UrlFinding {
         Self {
             kind,
             is_redirect,
+            is_denial: matches!(response.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN),
             stored_status: is_stored.then_some(response.status),
             sent_at: times.sent.mono,
         }
@@ -102,6 +104,12 @@ impl UrlFinding {
     /// The status of the response, if it is cached itself. Older ones with that status stay.
     pub fn stored_status(&self) -> Option<StatusCode> {
         self.stored_status
+    }
+
+    /// Whether the origin may have refused the client for its address. With `Authorization` or a
+    /// similar header, that is the more likely cause.
+    pub fn may_depend_on_address(&self, identity: &ClientIdentity) -> bool {
+        self.is_denial && !identity.has_unkeyed_header()
     }
 
     /// Whether the finding changes no cached response, for any client.

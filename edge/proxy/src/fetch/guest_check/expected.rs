@@ -35,6 +35,7 @@ const MAX_COMPARED: u64 = 64 << 10;
 pub(super) struct Expected {
     pub(super) kind: ContentKind,
     pub(super) has_ttl: bool,
+    pub(super) is_guessed_media: bool,
     pub(super) is_gzip: bool,
     /// The caching headers of the client's response, if it has a TTL for shared caches.
     pub(super) public_headers: Option<HeaderMap>,
@@ -63,9 +64,8 @@ pub(super) fn describe_response(
         return None;
     }
     let head = predict_guest_head(visit, headers)?;
-    let covers_outages = head.has_last_resort() || !head.stale_if_disconnected.get().is_zero();
     // An image without a TTL may be a pixel that counts its requests.
-    let is_useful = head.has_ttl() || covers_outages && head.kind.is_site_code();
+    let is_useful = head.has_ttl() || head.covers_outages() && head.kind.is_site_code();
     if !is_useful {
         return None;
     }
@@ -97,6 +97,7 @@ pub(super) fn describe_response(
     Some(Expected {
         kind: head.kind,
         has_ttl: head.has_ttl(),
+        is_guessed_media: head.is_guessed_media(),
         is_gzip: headers.get(CONTENT_ENCODING).is_some_and(|coding| coding == "gzip"),
         public_headers: is_public(&head, headers)
             .then(|| caching.map(|(name, value)| (name.clone(), value.clone())).collect()),
