@@ -4,7 +4,9 @@
 //! be the [`origin`]'s own answer to that request, or an earlier one that a rule of the [`oracle`]
 //! allows. A run goes on until every kind of reuse has occurred, so caching nothing fails too.
 //!
-//! The origin always answers. Breakers are off, because an open one allows a copy at any URL.
+//! The origin always answers, and some of its URLs admit clients by address. Its errors open no
+//! breaker, because an open one allows a copy at any URL. Each sixth batch has a breaker, and answers
+//! that are late or long polls.
 //!
 //! | variable | meaning |
 //! | --- | --- |

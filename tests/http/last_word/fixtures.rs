@@ -33,6 +33,9 @@ pub(super) const S_MAXAGE: Header = ("cache-control", "s-maxage=3600");
 /// Above all of these TTLs, and far below the default of `stale_if_error`.
 pub(super) const EXPIRED: Header = ("age", "4000");
 
+/// The address of the edge's requests that must show what anyone gets.
+pub(super) const STRANGER: &str = "192.88.99.1";
+
 pub(super) const LAST_RESORT: &str = "[[rule]]\nlast_resort = '1d'";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -157,6 +160,11 @@ pub(super) fn name_client(seen: &ReceivedRequest) -> &'static str {
     } else {
         "guest"
     }
+}
+
+/// The client's address. Edges trust the `X-Forwarded-For` of tests, which connect over loopback.
+pub(super) fn read_address(seen: &ReceivedRequest) -> &str {
+    seen.header("x-forwarded-for").unwrap().split(',').next().unwrap()
 }
 
 pub(super) fn is_guest(seen: &ReceivedRequest) -> bool {

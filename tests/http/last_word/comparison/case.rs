@@ -29,6 +29,29 @@ pub(super) enum Cors {
     Echo,
 }
 
+const ADDRESSES: [&str; 6] =
+    ["198.51.100.1", "198.51.100.2", "198.51.100.3", "203.0.113.1", "192.0.2.9", "2001:db8::1"];
+
+/// Which addresses the origin admits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Gate {
+    Open,
+    OfficeOnly,
+    /// All but those of the office, as for a banned bot.
+    OfficeBanned,
+}
+
+impl Gate {
+    pub(super) fn admits(self, address: &str) -> bool {
+        let is_office = address.starts_with("198.51.100.");
+        self == Self::Open || is_office == (self == Self::OfficeOnly)
+    }
+}
+
+/// The `breaker.slow_call` of edges in front of a late origin, and a delay above it.
+pub(super) const SLOW_CALL: Duration = Duration::from_millis(50);
+const LATE: Duration = Duration::from_millis(150);
+
 /// What stays the same throughout a case.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Resource {
@@ -43,6 +66,9 @@ pub(super) struct Resource {
     pub(super) sets_cookie: bool,
     /// Never announced with `Vary`.
     pub(super) cors: Cors,
+    pub(super) gate: Gate,
+    /// Whether requests of the edge itself have the delay of their step too.
+    pub(super) is_late: bool,
 }
 
 /// What the origin answers during a step.
@@ -62,6 +88,7 @@ pub(super) struct Visit {
     /// Unique in its case.
     pub(super) id: usize,
     pub(super) step: usize,
+    pub(super) address: &'static str,
     pub(super) login: Option<Header>,
     pub(super) accepts_html: bool,
     pub(super) is_reload: bool,
@@ -72,7 +99,8 @@ impl Visit {
     pub(super) fn list_headers(&self) -> Vec<Header> {
         let accept = if self.accepts_html { BROWSER } else { ("accept", "*/*") };
         let origin = self.foreign_origin.map(|origin| ("origin", origin));
-        let headers = [self.login, Some(accept), self.is_reload.then_some(RELOAD), origin];
+        let address = Some(("x-forwarded-for", self.address));
+        let headers = [address, self.login, Some(accept), self.is_reload.then_some(RELOAD), origin];
         headers.into_iter().flatten().collect()
     }
 }
@@ -114,6 +142,22 @@ pub(super) fn generate_case(seed: usize, number: usize) -> Case {
     Case { resource, steps }
 }
 
+/// Changes a case so that the origin answers late: always or, for a long poll, at times. Users send no
+/// cookies, since the oracle could not date a late guest check.
+pub(super) fn delay_answers(case: &mut Case) {
+    let Resource { kind, cache_control, .. } = case.resource;
+    let is_long_poll = kind == Kind::Data && !cache_control.ends_with("=3600");
+    case.resource.is_late = true;
+    for step in &mut case.steps {
+        if !is_long_poll || !step.state.delay.is_zero() {
+            step.state.delay = LATE;
+        }
+        for visit in &mut step.visits {
+            visit.login = visit.login.and(Some(BEARER));
+        }
+    }
+}
+
 fn generate_resource(dice: &mut Dice) -> Resource {
     let (kind, content_type) = dice.pick(&[
         (Kind::Page, Some("text/html; charset=utf-8")),
@@ -138,6 +182,14 @@ fn generate_resource(dice: &mut Dice) -> Resource {
         varies_by_cookie: dice.chance(0.12),
         sets_cookie: dice.chance(0.06),
         cors: dice.pick(&[Cors::None, Cors::Anyone, Cors::Echo]),
+        gate: dice.pick(&[
+            Gate::Open,
+            Gate::Open,
+            Gate::Open,
+            Gate::OfficeOnly,
+            Gate::OfficeBanned,
+        ]),
+        is_late: false,
     }
 }
 
@@ -165,6 +217,7 @@ fn generate_visit(dice: &mut Dice, step: usize, index: usize) -> Visit {
     Visit {
         id: step * 10 + index,
         step,
+        address: dice.pick(&ADDRESSES),
         login: dice.pick(&[
             None,
             None,

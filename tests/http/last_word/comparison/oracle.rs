@@ -2,7 +2,7 @@
 
 use meridian_tests::client::Reply;
 
-use super::case::{Kind, Resource, Validator, Visit};
+use super::case::{Gate, Kind, Resource, Validator, Visit};
 use super::origin::{ALLOW_ORIGIN, Exchange, allow_origin};
 
 /// Why a client may get a body that the origin did not send for its request.
@@ -48,6 +48,8 @@ pub(super) enum Fault {
     /// The origin never sent it.
     InventedResponse,
     UsersResponse,
+    /// A copy without a TTL for a client that the origin would refuse, after it has refused a guest.
+    OutsidersCopy,
     SharedError,
     /// The origin sent the client an error, and no rule lets a copy replace that.
     ReplacedError,
@@ -99,6 +101,9 @@ impl Evidence<'_> {
             sources.iter().filter(|_| own.is_empty()).filter_map(|sent| self.allow_hit(sent));
         let copies = sources.iter().filter_map(|sent| self.allow_copy(sent));
         if let Some(reuse) = hits.chain(copies).min() {
+            if reuse >= Reuse::GuestsCopy && self.is_known_outsider() {
+                return Err(Fault::OutsidersCopy);
+            }
             return Ok(Some(reuse));
         }
         Err(match own.last() {
@@ -109,6 +114,18 @@ impl Evidence<'_> {
             Some(_) => Fault::ReplacedAnswer,
             None => Fault::SkippedOrigin,
         })
+    }
+
+    fn is_known_outsider(&self) -> bool {
+        let Resource { kind, cache_control, validator, gate, .. } = self.resource;
+        let is_guessed = matches!(kind, Kind::Code | Kind::Media) && validator == Validator::Date;
+        let is_refusal = |sent: &Exchange| {
+            sent.status == 403 && sent.login.is_none() && sent.step < self.visit.step
+        };
+        gate == Gate::OfficeOnly
+            && !gate.admits(self.visit.address)
+            && !(is_guessed || cache_control.ends_with("=3600"))
+            && self.exchanges.iter().any(is_refusal)
     }
 
     fn is_own(&self, sent: &Exchange) -> bool {

@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use meridian_tests::origin::{ReceivedRequest, Script, status};
 
 use super::case::{Cors, Resource, State, Validator};
-use crate::last_word::fixtures::{ANNA, BEARER, BEN, EXPIRED, Header, add_headers};
+use crate::last_word::fixtures::{ANNA, BEARER, BEN, EXPIRED, Header, add_headers, read_address};
 
 /// Names a client's request. The edge does not copy it to a request of its own.
 pub(super) const VISIT_HEADER: &str = "x-visit";
@@ -49,7 +49,10 @@ impl Origin {
         let Self { resource, state, .. } = *self;
         let logins = [ANNA, BEN, BEARER];
         let user = logins.iter().position(|login| seen.header(login.0) == Some(login.1));
-        let code = if user.is_some() { state.user_status } else { state.guest_status };
+        let mut code = if user.is_some() { state.user_status } else { state.guest_status };
+        if code < 500 && !resource.gate.admits(read_address(seen)) {
+            code = 403;
+        }
         let reader = user.filter(|_| state.is_personal || code != 200);
         let name = reader.map_or("guests", |user| logins[user].1);
         // Each body has a validator of its own, so that every 304 is true.
@@ -90,7 +93,8 @@ impl Origin {
             status(code).body(exchange.body.clone())
         };
         // A slow check could outlast any number of steps, and the oracle could not date it.
-        let delay = if exchange.visit.is_some() { state.delay } else { Duration::ZERO };
+        let is_delayed = exchange.visit.is_some() || resource.is_late;
+        let delay = if is_delayed { state.delay } else { Duration::ZERO };
         let script = add_headers(script, &headers).with_delay(delay);
         self.exchanges.push(exchange);
         script

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use meridian_tests::client::Reply;
 use meridian_tests::origin::ScriptedOrigin;
 
-use super::case::{Case, Visit, generate_case};
+use super::case::{Case, SLOW_CALL, Visit, delay_answers, generate_case};
 use super::oracle::{Evidence, Fault, Reuse, Site};
 use super::origin::{ALLOW_ORIGIN, Origin, VISIT_HEADER};
 use crate::last_word::fixtures::{
@@ -68,12 +68,25 @@ pub(super) async fn play_batch(seed: usize, numbers: Range<usize>, settings: &st
         if site.has_last_resort { LAST_RESORT } else { "" },
     ];
     let server = ScriptedOrigin::start().await;
-    let cdn = Cdn::start_with(&server, route, &lines.join("\n"), disable_breakers).await;
+    let is_late = batch % 6 == 4;
+    let cdn = Cdn::start_with(&server, route, &lines.join("\n"), |edge| {
+        if !is_late {
+            return disable_breakers(edge);
+        }
+        let breaker = &mut edge.origin[0].breaker;
+        breaker.slow_call = SLOW_CALL.into();
+        breaker.statuses.clear();
+    })
+    .await;
     let player = Player { server, cdn, site };
     let cases = numbers.map(async |number| {
         let path = format!("/{}/file", name_folder(number));
         let title = format!("MERIDIAN_FUZZ_SEED={seed} MERIDIAN_FUZZ_CASE={number}: {route:?}");
-        player.play_case(&generate_case(seed, number), &path, &title).await
+        let mut case = generate_case(seed, number);
+        if is_late {
+            delay_answers(&mut case);
+        }
+        player.play_case(&case, &path, &title).await
     });
     let mut report = Report::default();
     for case in join_all(cases).await {

@@ -1,4 +1,4 @@
-//! An origin that accepts requests and answers none, on a site with too few of them for a breaker.
+//! An origin that accepts requests and answers none.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ async fn start_edge(origin: &ScriptedOrigin, paths: &[&str]) -> EdgeProcess {
     let edge = EdgeProcess::start(origin, |edge| {
         rules(LAST_RESORT)(edge);
         edge.site[0].serve_stale_after = Some(HumanDuration::millis(50));
-        edge.origin[0].breaker.slow_call = HumanDuration::millis(100);
+        edge.origin[0].breaker.slow_call = (slow_time() / 2).into();
     })
     .await;
     for path in paths {
@@ -53,11 +53,32 @@ async fn three_hung_requests_are_reported_and_get_their_copies() {
 }
 
 #[tokio::test]
+async fn a_hang_sends_requests_to_the_backup() {
+    let [origin, backup] = [ScriptedOrigin::start().await, ScriptedOrigin::start().await];
+    origin.script_default(page("old"));
+    backup.script_default(page("backup"));
+    let edge = EdgeProcess::start(&origin, |edge| {
+        rules(LAST_RESORT)(edge);
+        edge.origin[0].breaker.slow_call = (slow_time() / 2).into();
+        edge.peers.insert("origin-2".parse().unwrap(), backup.address().parse().unwrap());
+        edge.origin.push(toml::from_str("name = 'origin-2'").unwrap());
+        edge.site[0].backup_origins.push("origin-2".parse().unwrap());
+    })
+    .await;
+    let visit = || join_all(["/a", "/b", "/c"].map(|path| edge.get(path)));
+    visit().await;
+    let never = Gate::closed();
+    origin.script_default(page("new").wait_for(&never));
+    visit().await;
+    assert_eq!(edge.get("/uncached").await.text(), "backup");
+}
+
+#[tokio::test]
 async fn one_slow_path_is_no_hang() {
     let origin = ScriptedOrigin::start().await;
     let paths = ["/report?1", "/report?2", "/report?3", "/report?4"];
     let edge = start_edge(&origin, &paths).await;
-    origin.script_default(ok("new").with_delay(Duration::from_millis(700)));
+    origin.script_default(ok("new").with_delay(slow_time()));
     // Users get a copy only if the whole origin hangs.
     let replies = join_all(paths.map(|path| edge.get_with(path, &[("cookie", "id=anna")]))).await;
     assert!(replies.iter().all(|reply| reply.text() == "new"), "{replies:?}");
