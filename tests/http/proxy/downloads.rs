@@ -50,7 +50,7 @@ async fn a_fast_client_has_few_unsent_bytes_when_it_slows_down() {
     let mut client = start_download(&edge, "\r\n\r\n").await;
     socket2::SockRef::from(&client).set_recv_buffer_size(64 << 10).unwrap();
     let mut max = 0;
-    for _ in 0..200 {
+    for _ in 0..meridian_tests::size::choose_size(20, 200) {
         // Reading the table is slow enough to fill the queue.
         max = max.max(read_edge_socket(&client).map_or(0, |(_, queued)| queued));
         client.read_exact(&mut vec![0; 256 << 10]).await.unwrap();

@@ -15,7 +15,7 @@ const MAX_CLOSING_BYTES: u64 = 128;
 /// Waits for the clients of `ports`, at most until `deadline`. A pause is no sign of a dead client:
 /// a slow one acknowledges nothing until it has read much of its receive buffer.
 pub(super) async fn wait_for_delivery(ports: &[u16], deadline: Instant) {
-    let first = platform::list_closing_queues(ports);
+    let first = list_queues(ports);
     let mut bytes = count_response_bytes(&first, &first);
     if bytes == 0 {
         return;
@@ -25,16 +25,23 @@ pub(super) async fn wait_for_delivery(ports: &[u16], deadline: Instant) {
         && let Some(time_left) = deadline.checked_duration_since(Instant::now())
     {
         sleep(time_left.min(POLL_INTERVAL)).await;
-        bytes = count_response_bytes(&first, &platform::list_closing_queues(ports));
+        bytes = count_response_bytes(&first, &list_queues(ports));
     }
     if bytes > 0 {
         tracing::warn!(bytes, "exiting before clients have received the last responses");
     }
 }
 
+fn list_queues(ports: &[u16]) -> BTreeMap<u64, u64> {
+    platform::list_closing_queues(ports).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot see whether clients have received the last responses");
+        BTreeMap::new()
+    })
+}
+
 /// The bytes that are `now` left in the sockets that had a response at `first`. The end of a
 /// response can be as small as a closing message.
-fn count_response_bytes(first: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) -> u64 {
+fn count_response_bytes(first: &BTreeMap<u64, u64>, now: &BTreeMap<u64, u64>) -> u64 {
     let busy = first.iter().filter(|(_, bytes)| **bytes > MAX_CLOSING_BYTES);
     busy.filter_map(|(socket, _)| now.get(socket)).sum()
 }
@@ -45,7 +52,7 @@ mod tests {
 
     #[test]
     fn waits_for_the_end_of_a_response_but_not_for_idle_clients() {
-        let list = |download| BTreeMap::from([("download".into(), download), ("idle".into(), 40)]);
+        let list = |download| BTreeMap::from([(1, download), (2, 40)]);
         assert_eq!(count_response_bytes(&list(50_000), &list(30)), 30);
         assert_eq!(count_response_bytes(&list(50_000), &BTreeMap::new()), 0);
     }

@@ -1,9 +1,9 @@
 //! The Linux implementation, based on its system calls and `/proc`.
 
 mod alarm;
+mod closing_sockets;
 mod memory;
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::net::SocketAddr;
@@ -22,6 +22,7 @@ use tokio::net::TcpStream;
 use crate::sys::platform::types::ProcessState;
 
 pub use self::alarm::Alarm;
+pub use self::closing_sockets::list_closing_queues;
 pub use self::memory::{Cgroups, HeapReader, read_machine_memory, read_resident_memory};
 
 /// Time since boot, including sleep.
@@ -156,30 +157,6 @@ pub const HAS_UNSENT_LIMIT: bool = true;
 /// Limits the unsent bytes in the kernel.
 pub fn limit_unsent(stream: &TcpStream, bytes: u32) -> io::Result<()> {
     SockRef::from(stream).set_tcp_notsent_lowat(bytes)
-}
-
-/// The unacknowledged bytes of each closed TCP socket at one of the local `ports`, by its pair of
-/// addresses.
-pub fn list_closing_queues(ports: &[u16]) -> BTreeMap<String, u64> {
-    /// `FIN_WAIT1`, `LAST_ACK` and `CLOSING`.
-    const STATES: [&str; 3] = ["04", "09", "0B"];
-    // The kernel counts closed sockets as orphans. Its tables of all sockets are slow to read.
-    if fs::read_to_string("/proc/self/net/sockstat").is_ok_and(|text| text.contains(" orphan 0 ")) {
-        return BTreeMap::new();
-    }
-    let parse_line = |line: &str| {
-        let mut fields = line.split_ascii_whitespace();
-        let local = fields.nth(1)?;
-        let remote = fields.next()?;
-        let port = u16::from_str_radix(local.split_once(':')?.1, 16).ok()?;
-        if !ports.contains(&port) || !STATES.contains(&fields.next()?) {
-            return None;
-        }
-        let bytes = u64::from_str_radix(fields.next()?.split_once(':')?.0, 16).ok()?;
-        Some((format!("{local} {remote}"), bytes))
-    };
-    let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"].map(fs::read_to_string);
-    tables.iter().flatten().flat_map(|table| table.lines()).filter_map(parse_line).collect()
 }
 
 /// Ends the connection when sent data is not acknowledged within `timeout`.

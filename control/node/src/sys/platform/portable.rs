@@ -161,8 +161,8 @@ pub fn limit_unsent(stream: &TcpStream, bytes: u32) -> io::Result<()> {
 }
 
 /// Lists none. Without containers, the network outlives the process.
-pub fn list_closing_queues(_ports: &[u16]) -> BTreeMap<String, u64> {
-    BTreeMap::new()
+pub fn list_closing_queues(_ports: &[u16]) -> io::Result<BTreeMap<u64, u64>> {
+    Ok(BTreeMap::new())
 }
 
 /// Does nothing: the system's own retransmission timeout applies.
