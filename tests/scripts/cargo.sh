@@ -57,8 +57,9 @@ run_tests() { # [FILTER | --skip FILTER]...
         return
     fi
     rm -f "$junit"
-    cargo nextest run "${workspace[@]}" "${test_targets[@]}" --test-threads $((cores * 7)) --color never -- "$@" 2>&1 |
-        print_progress || code=$?
+    MERIDIAN_TEST_TIMES=$(cd "$reports" && pwd)/test-times cargo nextest run "${workspace[@]}" "${test_targets[@]}" \
+        --config "target.'cfg(all())'.runner=['$PWD/tests/scripts/time-test']" \
+        --test-threads $((cores * 7)) --color never -- "$@" 2>&1 | print_progress || code=$?
     [[ ! -f $junit ]] || cat "$junit" >>"$reports/junit.log"
     return "$code"
 }
@@ -66,12 +67,16 @@ run_tests() { # [FILTER | --skip FILTER]...
 # The unit tests, with those of the generated pages, and the tests of the configuration and the conventions.
 run_quick_tests() {
     local test_targets=(--lib --bins --test config --test tidy)
-    run_tests
+    run_usual_tests
 }
 
-# Each broken demo takes a cluster for several seconds, so only --release runs them.
+# Each broken demo takes a cluster for several seconds, and a test of scale has no small size.
 run_usual_tests() {
-    run_tests --skip demos::broken_
+    run_tests --skip demos::broken_ --skip _at_scale
+}
+
+run_full_tests() {
+    MERIDIAN_TEST_FULL_SIZE=1 run_tests
 }
 
 # What `run_usual_tests` has in addition to `run_quick_tests`.

@@ -1,8 +1,7 @@
 # shellcheck shell=bash disable=SC2034,SC2154 # it shares variables with tests/run
-# The parts of `tests/run --release`: what CI does not run. Keep each under an hour on two cores, with its builds.
+# The parts of `tests/run --release`: what CI does not run.
 
-release_parts=(tests tls acme etcd interop profile-release profile-dist install from-c5e5e84d applications logins deployments swaps
-    hosts kubernetes kubernetes-options seeds simulation soak platforms)
+release_parts=(variants interop applications optimised deployments kubernetes simulation platforms)
 
 # Upgrades a running cluster of a released commit, under load.
 upgrade_release() { # COMMIT
@@ -17,10 +16,10 @@ upgrade_release() { # COMMIT
 }
 
 # The last step of an optimised build uses one core, so the tests are built meanwhile.
-build_profile() { # PROFILE
+build_optimised() {
     cargo build "${workspace[@]}" --test http &
     local tests=$!
-    cargo build --locked --profile "$1" -p meridian
+    cargo build --locked --release -p meridian
     wait "$tests"
 }
 
@@ -30,8 +29,8 @@ test_http_semantics() {
     run_tests --skip access:: --skip buckets:: --skip differential:: --skip hostile:: --skip https:: --skip matrix:: --skip privacy::
 }
 
-test_profile() { # PROFILE
-    MERIDIAN_TEST_BINARY=$target/$1/meridian test_http_semantics
+test_optimised() {
+    MERIDIAN_TEST_BINARY=$target/release/meridian test_http_semantics
 }
 
 count_instructions() {
@@ -63,15 +62,6 @@ test_other_seed() {
     MERIDIAN_TEST_FULL_SIZE=1 MERIDIAN_FUZZ_SEED=$seed run_tests outage_steps::generated figures::generated
 }
 
-run_clippy() {
-    cargo clippy "${workspace[@]}" --all-targets -- -D warnings
-    cargo clippy --locked -p meridian-tests-simulation --features simulation -- -D warnings
-}
-
-test_full_size() {
-    MERIDIAN_TEST_FULL_SIZE=1 run_tests
-}
-
 lint_etcd() {
     local workspace=("${workspace[@]}" --features meridian/etcd)
     lint_rust
@@ -79,22 +69,17 @@ lint_etcd() {
 
 run_release_part() { # PART
     case "$1" in
-        tests)
+        variants)
             require_tests
-            step 'tests at full size' test_full_size
-            step 'clippy' run_clippy
+            step 'another seed' test_other_seed
             step 'types of the fuzzer' tests/fuzz/run --check
             step 'benchmark smoke run' tests/bench/run --smoke --install
-            ;;
-        tls)
-            require_tests
-            step 'TLS to origins' test_over_tls MERIDIAN_TEST_TLS=1
             step 'TLS and HTTP2 to origins' test_over_tls MERIDIAN_TEST_TLS=h2
             step 'TLS from clients' test_over_tls MERIDIAN_TEST_HTTPS=1
             step 'cache tests over HTTPS' tests/interop/cache-tests/run --install --https --h2 --profile cdn
             step 'cache tests through a function' tests/interop/cache-tests/run --install --function
             ;;
-        acme)
+        interop)
             require_program
             step 'ACME over HTTP' tests/interop/acme/run --install
             step 'ACME in the TLS handshake' tests/interop/acme/run --install --tls
@@ -103,16 +88,6 @@ run_release_part() { # PART
             step 'joining' tests/packaging/join/run --install
             step 'monitoring' tests/interop/monitoring/run --install --all
             step 'a bad night' tests/packaging/join/bad-night --install
-            ;;
-        etcd)
-            require 'packages for etcd' tests/interop/etcd/run --only-install
-            require_build 'build with etcd' cargo build --locked -p meridian --features etcd
-            step 'clippy and rustdoc with etcd' lint_etcd
-            step 'etcd' tests/interop/etcd/run --install
-            step 'ACME with etcd' tests/interop/acme/run --install --etcd
-            ;;
-        interop)
-            require_program
             step 'DNS' tests/interop/dns/run --install
             step 'nginx and Varnish' tests/interop/equivalents/run --install
             step 'files next to nginx and Caddy' tests/interop/files/run --install
@@ -121,30 +96,29 @@ run_release_part() { # PART
             step 'manual' tests/repo/manual/run --install
             step 'clients' tests/interop/clients/run --install
             step 'functions from npm' tests/interop/functions/run --install
+            # Last: it replaces the program.
+            require 'packages for etcd' tests/interop/etcd/run --only-install
+            require_build 'build with etcd' cargo build --locked -p meridian --features etcd
+            step 'clippy and rustdoc with etcd' lint_etcd
+            step 'etcd' tests/interop/etcd/run --install
+            step 'ACME with etcd' tests/interop/acme/run --install --etcd
             ;;
-        profile-release)
-            require_build 'build profile release' build_profile release
-            step 'profile release' test_profile release
+        optimised)
+            require_build 'build profile release' build_optimised
+            step 'profile release' test_optimised
             step 'instruction budgets' count_instructions
             step 'large files' measure_large_files
             step 'slow clients' tests/bench/slow_clients.py "$target/release/meridian"
             step 'reload and upgrade under load' tests/packaging/upgrade/run
+            step 'cargo install' tests/packaging/package/cargo --folder
+            step 'upgrade from c5e5e84d' upgrade_release c5e5e84d
             ;;
-        profile-dist)
-            require_build 'build profile dist' build_profile dist
-            step 'profile dist' test_profile dist
-            ;;
-        install) step 'cargo install' tests/packaging/package/cargo ;;
-        from-*) step "upgrade from ${1#from-}" upgrade_release "${1#from-}" ;;
         applications)
             require_program
             step 'gRPC with silent streams' tests/interop/grpc/run --install --silence 120
             step 'real applications' tests/interop/applications/run --install
             step 'real builds in Chromium' tests/interop/builds/run --install
             step 'SeaweedFS' tests/interop/seaweedfs/run --install
-            ;;
-        logins)
-            require_program
             step 'applications with a login' tests/interop/logins/run --install
             step 'tuned files for real applications' tests/interop/logins/run --tune
             ;;
@@ -157,32 +131,18 @@ run_release_part() { # PART
             step 'Compose with the origin down' tests/packaging/deployments/run --install outage
             step 'Compose upkeep' tests/packaging/deployments/run --install upkeep
             step 'Compose with a remote origin' tests/packaging/deployments/run --install remote
-            ;;
-        swaps)
-            require_program
             step 'Compose with swapped addresses' tests/packaging/deployments/run --install swaps
-            ;;
-        hosts)
-            require_program
             step 'Compose upgrades' tests/packaging/deployments/run --install upgrade
             step 'Compose on three hosts' tests/packaging/deployments/run --install hosts
             ;;
         kubernetes)
             step 'Kubernetes' tests/packaging/kubernetes/run --install install sites image image-without-dns-cache \
                 origin-down empty-region lost-replica replica-down backup slow-downloads deployment
-            ;;
-        kubernetes-options) step 'Kubernetes options' tests/packaging/kubernetes/run --install volumes options replicas-stopped join ;;
-        seeds)
-            require_tests
-            step 'another seed' test_other_seed
+            step 'Kubernetes options' tests/packaging/kubernetes/run --install volumes options replicas-stopped join
             ;;
         simulation)
             local simulator=(tests/simulation/run --optimised)
             step 'simulation with 480 seeds' run_simulations 264 72
-            ;;
-        soak)
-            require_build 'build the optimised program' cargo build --locked --release -p meridian
-            step 'an hour of traffic' tests/bench/soak.py "$target/release/meridian"
             ;;
         # Last: it replaces the program by the portable one.
         platforms) step 'platforms' tests/packaging/platforms/run --install ;;

@@ -9,7 +9,7 @@ background=''    # the process group of `start_background`
 
 start_report() {
     rm -rf "$reports"
-    mkdir -p "$reports"
+    mkdir -p "$reports/test-times"
     touch "$reports/times.tsv" "$reports/failed"
     trap print_summary EXIT
     # Otherwise the summary would see the exit code of the last finished command.
@@ -64,14 +64,13 @@ step_or_stop() { # NAME COMMAND...
     [[ $is_listing == yes ]] || ! grep -qxF "$1" "$reports/failed" || exit 1
 }
 
-# Filters the output of nextest: prints a count in place of the passed tests, and records their times.
+# Filters the output of nextest: prints a count in place of the passed tests.
 print_progress() {
-    local line last=$SECONDS passed='^ +PASS \[ *([0-9.]+)s\] \( *([0-9]+)/([0-9]+)\) (.*)'
+    local line last=$SECONDS passed='^ +PASS \[ *[0-9.]+s\] \( *([0-9]+)/([0-9]+)\) '
     while IFS= read -r line; do
         [[ $line =~ $passed ]] || { printf '%s\n' "$line" && continue; }
-        printf '%s\t%s\n' "${BASH_REMATCH[1]}" "${BASH_REMATCH[4]}" >>"$reports/tests.tsv"
-        if ((SECONDS - last >= 15 || BASH_REMATCH[2] == BASH_REMATCH[3])); then
-            printf '%12d of %d tests done\n' "${BASH_REMATCH[2]}" "${BASH_REMATCH[3]}"
+        if ((SECONDS - last >= 15 || BASH_REMATCH[1] == BASH_REMATCH[2])); then
+            printf '%12d of %d tests done\n' "${BASH_REMATCH[1]}" "${BASH_REMATCH[2]}"
             last=$SECONDS
         fi
     done
@@ -142,11 +141,24 @@ print_failures() {
     done <"$reports/failed"
 }
 
+# Prints the CPU time of the dearest tests, so that growth shows. `time-test` has written three lines for each.
+print_dearest_tests() {
+    find "$reports/test-times" -type f -exec cat {} + |
+        awk -F '[ms ]+' 'NR % 3 == 1 { name = $0 } NR % 3 == 0 { printf "%.2f\t%s\n", ($1 + $3) * 60 + $2 + $4, name }' |
+        sort -rn >"$reports/tests.tsv"
+    rm -r "$reports/test-times"
+    [[ -s $reports/tests.tsv ]] || return 0
+    printf '\n== dearest tests, in seconds of CPU (all are in %s)\n' "$reports/tests.tsv"
+    awk -F '\t' 'NR <= 10 { printf "%7.1f  %s\n", $1, $2 } { sum += $1 } END { printf "%7.1f  all %d tests\n", sum, NR }' \
+        "$reports/tests.tsv"
+}
+
 print_summary() {
     local code=$? skipped
     [[ -z $background ]] || kill -- "-$background" 2>/dev/null || true
     printf '\n== slowest steps (all are in %s)\n' "$reports/times.tsv"
     sort -rn "$reports/times.tsv" | awk -F '\t' 'NR <= 5 { printf "%5d s  %s (%d s of CPU)\n", $1, $2, $3 }'
+    print_dearest_tests
     skipped=$(list_skipped)
     [[ -z $skipped ]] || printf '\n%s\n' "$skipped"
     # The traces are not part of the repository, so a run that is given none cannot replay them.

@@ -59,11 +59,23 @@ fn a_failed_cheap_check_ends_the_run() {
 #[test]
 fn progress_hides_only_passed_tests() {
     let report = "  FAIL [ 0.1s] (1/2) crate bad\n  the cause\n  PASS [ 0.2s] (2/2) crate good";
-    let (_, output) =
-        run_steps(&format!("print_progress <<<'{report}'; cat \"$reports/tests.tsv\""), false);
-    let lines: Vec<_> = output.lines().map(str::trim).take(4).collect();
-    let failure = "FAIL [ 0.1s] (1/2) crate bad";
-    assert_eq!(lines, [failure, "the cause", "2 of 2 tests done", "0.2\tcrate good"]);
+    let (_, output) = run_steps(&format!("print_progress <<<'{report}'"), false);
+    let lines: Vec<_> = output.lines().map(str::trim).take(3).collect();
+    assert_eq!(lines, ["FAIL [ 0.1s] (1/2) crate bad", "the cause", "2 of 2 tests done"]);
+}
+
+#[test]
+fn the_summary_ranks_tests_by_the_cpu_time_of_their_processes() {
+    let steps = r#"export MERIDIAN_TEST_TIMES=$reports/test-times NEXTEST_BINARY_ID=crate
+        printf '#!/usr/bin/env bash\nfor _ in {1..99999}; do :; done & wait' >"$reports/busy"
+        chmod +x "$reports/busy"
+        scripts/time-test true --exact idle
+        scripts/time-test "$reports/busy" --exact busy
+        ! scripts/time-test false --exact failed || exit 9"#;
+    let (is_green, output) = run_steps(steps, false);
+    let ranking: Vec<_> = output.split_once("== dearest").unwrap().1.lines().skip(1).collect();
+    assert!(is_green && ranking[0].ends_with("crate busy"), "{output}");
+    assert!(ranking[3].ends_with("all 3 tests"), "{output}");
 }
 
 #[test]
