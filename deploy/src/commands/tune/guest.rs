@@ -1,6 +1,6 @@
 //! Repeats a recorded GET without its credentials, and hashes the response as a guest check does.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::mpsc;
 use std::time::Duration;
 

@@ -30,7 +30,6 @@ use meridian_edge_semantics::identity::ClientIdentity;
 use meridian_edge_site::forwarded_host::ClientHosts;
 use meridian_edge_site::plan::{KeyInput, Plan};
 use meridian_edge_site::rules::VariableValues;
-use meridian_edge_site::visitor::Visitor;
 use parking_lot::Mutex;
 
 use crate::downstream::login::{ConnectionLogins, Login};
