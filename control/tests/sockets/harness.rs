@@ -22,7 +22,7 @@ use meridian_config::shared::traces::Traces;
 use meridian_config::shared::{Log, Scope, Token};
 use meridian_config::units::HumanDuration;
 use meridian_control::replica;
-use meridian_control_replication::error::RunError;
+use meridian_control_replication::error::{RunError, StoreError};
 use meridian_edge_front as front;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -343,7 +343,14 @@ impl Replica {
     }
 
     async fn run(folder: TempDir, config: Control, orderer: Orderer) -> Self {
-        let bound = replica::bind(config.clone()).await.unwrap();
+        // A read on a blocking thread can outlast a stopped replica, whose process has not ended here.
+        let bound = eventually("the files are unlocked", async || {
+            match replica::bind(config.clone()).await {
+                Err(RunError::Store(StoreError::Locked { .. })) => None,
+                result => Some(result.unwrap()),
+            }
+        })
+        .await;
         let address = bound.address();
         #[expect(clippy::disallowed_methods, reason = "`Running` owns it")]
         let running = Running::start(|stop| tokio::spawn(bound.serve(stop)));
