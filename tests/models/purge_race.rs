@@ -466,7 +466,7 @@ fn stamps_from_before_the_fetch_are_safe() {
 fn a_shield_that_respects_the_position_is_safe() {
     for joining in [Joining::Covered, Joining::CheckedAtTheEnd] {
         let design = two_tiers(joining, Agreement::StampAndNeed);
-        for purges in 1..=2 {
+        for purges in 1..=meridian_tests::size::choose_size(1, 2) {
             assert_eq!(broken_laws(design, purges), SAFE, "{design:?}, {purges} purges");
         }
     }

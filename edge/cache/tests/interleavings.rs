@@ -74,11 +74,12 @@ fn epochs() -> Arc<Epochs> {
     Epochs::new(EpochLimits { selectors: 8, shards: 1 }, 3)
 }
 
-/// Runs `test` in all interleavings with at most three preemptions: few bugs need more, and more
-/// would take hours.
+/// Runs `test` in all interleavings with at most two preemptions, or three at full size: few bugs
+/// need more, and more would take hours.
 fn in_every_order(test: impl Fn() + Sync + Send + 'static) {
     let mut model = loom::model::Builder::new();
-    model.preemption_bound = Some(3);
+    let is_full_size = std::env::var_os("MERIDIAN_TEST_FULL_SIZE").is_some();
+    model.preemption_bound = Some(if is_full_size { 3 } else { 2 });
     model.check(test);
 }
 

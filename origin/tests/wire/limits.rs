@@ -26,7 +26,7 @@ async fn limited(change: impl FnOnce(&mut Limits)) -> Running {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_thousand_concurrent_clients_get_every_byte() {
+async fn a_thousand_concurrent_clients_get_every_byte_at_scale() {
     let origin = Running::trace("key,size\n1,70000\n").await;
     let mut want = vec![0; 70_000];
     fill("/o/1", 0, &mut want);

@@ -7,6 +7,7 @@ use meridian_tests::edge::{ClientProtocol, EdgeProcess};
 use meridian_tests::front::FrontProcess;
 use meridian_tests::origin::{ReceivedRequest, Script, ScriptedOrigin, ok};
 use meridian_tests::size::choose_size;
+use meridian_tests::size::choose_size;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
@@ -176,7 +177,8 @@ async fn check_echoes(topology: Topology, extra: &'static [&str]) -> Result<usiz
 
 #[tokio::test]
 async fn no_client_gets_the_echo_of_another() {
-    for bits in 0..8 {
+    // The sample has every pair of choices.
+    for bits in choose_size(vec![0, 3, 5, 6], (0..8).collect()) {
         let [trusts_client, has_front_door, has_shield] = [1, 2, 4].map(|bit| bits & bit != 0);
         let topology = Topology { trusts_client, has_front_door, has_shield };
         assert!(check_echoes(topology, &[]).await.unwrap() > 10, "{topology:?} shares too little");

@@ -11,6 +11,7 @@ use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ReceivedRequest, ScriptedOrigin, ok, status};
 use meridian_tests::raw_client::RawClient;
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tokio::task::JoinSet;
 
@@ -245,7 +246,7 @@ async fn concurrent_posts_to_other_urls_are_all_stored() {
     for client in 0..CLIENTS {
         let base = edge.url().to_owned();
         clients.spawn(async move {
-            for number in 0..100 {
+            for number in 0..choose_size(20, 100) {
                 let url = format!("{base}/a?{client}-{number}");
                 let posted = Client::request(Method::POST, &url, &[], "x".into()).await;
                 assert!(posted.cache_status().contains("stored"), "{}", posted.cache_status());

@@ -4,6 +4,7 @@ use futures_util::future::join_all;
 use meridian_config::units::HumanDuration;
 use meridian_tests::client::Client;
 use meridian_tests::origin::{ReceivedRequest, Script, ScriptedOrigin, ok, status};
+use meridian_tests::size::choose_size;
 
 use super::fixtures::{
     ANNA, BROWSER, Cdn, EXPIRED, HTML, MAX_AGE, ROUTES, Route, TAG, add_headers, is_guest,
@@ -105,7 +106,7 @@ async fn a_herd_on_expired_pages_spares_a_failing_origin() {
         origin.script_default(status(503));
         join_all((0..10).map(async |first| {
             let mut client = Client::http1(cdn.edge.url()).await.unwrap();
-            for number in first..first + 300 {
+            for number in first..first + choose_size(60, 300) {
                 let reply = client.get_path(&format!("/{}", number % 10)).await;
                 assert_eq!(summarize_reply(&reply), "200 copy", "{route:?}");
             }

@@ -91,7 +91,8 @@ const NEAR: f64 = 0.0005;
 
 #[test]
 fn lru_sieve_and_the_bound_match_the_reference() {
-    for (name, memory, lru, sieve, bound) in SIZED {
+    let step = if std::env::var_os("MERIDIAN_TEST_FULL_SIZE").is_some() { 1 } else { 6 };
+    for (name, memory, lru, sieve, bound) in SIZED.into_iter().step_by(step) {
         let Some(file) = trace(name) else { return };
         let plan =
             plan_capacity(&options(file, &[Policy::Lru, Policy::Sieve], &[memory]), &drop).unwrap();
@@ -147,7 +148,7 @@ fn predictions_match_for_objects_of_equal_size() {
 }
 
 #[test]
-fn samples_are_close_to_the_whole_trace() {
+fn samples_are_close_to_the_whole_trace_at_scale() {
     let Some(file) = trace("web12.csv") else { return };
     let memory = [688, 1_376, 3_439];
     let whole = options(file, &[Policy::Lru, Policy::S3Fifo], &memory);

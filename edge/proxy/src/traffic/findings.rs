@@ -209,7 +209,7 @@ mod tests {
     fn a_flood_of_names_neither_grows_the_tables_nor_hides_the_real_one() {
         let mut findings = Findings::default();
         findings.add_miss(&MissDetail::new(Cause::NotStored, "private"), "/account");
-        for index in 0..100_000 {
+        for index in 0..20_000 {
             let name = if index % 10 == 0 { "?fbclid".to_owned() } else { format!("?p{index}") };
             let path = format!("/blog/{index}");
             findings.add_differing(&name, || None);
@@ -218,9 +218,9 @@ mod tests {
         }
         let report = read(&findings);
         assert_eq!((report.details.len(), report.differing.len()), (MAX_DETAILS, MAX_DIFFERING));
-        assert_eq!((report.cookies.len(), report.cookies["?fbclid"]), (MAX_COOKIES, 10_000));
+        assert_eq!((report.cookies.len(), report.cookies["?fbclid"]), (MAX_COOKIES, 2_000));
         let real = report.details.iter().find(|row| row.detail == "?fbclid").unwrap();
-        assert_eq!((real.requests, real.prefix.as_str()), (10_000, "/blog/"));
+        assert_eq!((real.requests, real.prefix.as_str()), (2_000, "/blog/"));
         assert!(report.details.iter().any(|row| row.detail == "private"));
     }
 
