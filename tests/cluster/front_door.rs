@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::cluster::Cluster;
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tokio::task::JoinSet;
 
@@ -27,19 +28,27 @@ async fn expect_redirect(cluster: &Cluster, from: &str, region: &str) -> Reply {
 }
 
 #[tokio::test]
-async fn clients_get_the_edge_of_their_region() {
+async fn clients_get_the_nearest_edge_that_is_not_drained() {
     let cluster = Cluster::start(&["--regions", "iad,fra,nrt"]).await;
+    check_city_names(&cluster).await;
+    check_own_regions(&cluster).await;
+    check_other_places(&cluster).await;
+    check_drained_region(&cluster).await;
+    check_drain_under_load(&cluster).await;
+}
+
+/// Clients get the edge of their region.
+async fn check_own_regions(cluster: &Cluster) {
     for region in ["iad", "fra", "nrt"] {
-        let reply = expect_redirect(&cluster, region, region).await;
+        let reply = expect_redirect(cluster, region, region).await;
         assert_eq!(reply.status, 307, "{reply:?}");
         assert_eq!(reply.header("vary"), Some("*"));
         assert_eq!(reply.header("cache-control"), Some("no-store"));
     }
 }
 
-#[tokio::test]
-async fn places_without_an_edge_get_the_nearest_one() {
-    let cluster = Cluster::start(&["--regions", "iad,fra,nrt"]).await;
+/// Places without an edge get the nearest one.
+async fn check_other_places(cluster: &Cluster) {
     // London, Osaka and Chicago, by label and by latitude and longitude.
     let rows = [
         ("lhr", "fra"),
@@ -50,7 +59,7 @@ async fn places_without_an_edge_get_the_nearest_one() {
         ("41.9,-87.6", "iad"),
     ];
     for (from, region) in rows {
-        expect_redirect(&cluster, from, region).await;
+        expect_redirect(cluster, from, region).await;
         let (front, edge) = (cluster.file().front, cluster.edge(region).url);
         let by_query = async || {
             let reply = Client::get(&format!("{front}/?meridian-from={from}")).await;
@@ -60,18 +69,17 @@ async fn places_without_an_edge_get_the_nearest_one() {
     }
 }
 
-#[tokio::test]
-async fn drained_regions_get_no_new_clients() {
-    let cluster = Cluster::start(&["--regions", "fra,nrt"]).await;
+/// Drained regions get no new clients.
+async fn check_drained_region(cluster: &Cluster) {
     let (token, control) = (cluster.token(), cluster.file().controls.first().unwrap().url.clone());
     let intent = format!("{control}/v1/regions/fra/intent");
-    for (state, region) in [("drained", "nrt"), ("active", "fra")] {
+    for (state, region) in [("drained", "iad"), ("active", "fra")] {
         let body = format!("{{\"state\":\"{state}\"}}");
         let reply = Client::put_json(&intent, &body, Some(&token)).await;
         assert!(reply.status.is_success(), "{reply:?}");
         let want = format!("{}/style.css?x=1", cluster.edge(region).url);
         eventually(format!("clients of fra are sent to {region}"), WAIT_TIMEOUT, async || {
-            let reply = ask(&cluster, "fra").await;
+            let reply = ask(cluster, "fra").await;
             (reply.header("location") == Some(want.as_str())).then_some(())
         })
         .await;
@@ -80,9 +88,8 @@ async fn drained_regions_get_no_new_clients() {
     assert_eq!(Client::get(&format!("{}/", cluster.edge("fra").url)).await.status, 200);
 }
 
-#[tokio::test]
-async fn draining_moves_clients_without_errors() {
-    let cluster = Cluster::start(&["--regions", "iad,fra,nrt"]).await;
+/// Draining moves clients without errors.
+async fn check_drain_under_load(cluster: &Cluster) {
     let (token, control) = (cluster.token(), cluster.file().controls.first().unwrap().url.clone());
     let (front, served) = (cluster.file().front, Arc::new(Mutex::new(BTreeMap::new())));
     let mut clients = JoinSet::new();
@@ -108,15 +115,14 @@ async fn draining_moves_clients_without_errors() {
             if let Some(failed) = clients.try_join_next() {
                 failed.unwrap();
             }
-            (served.lock().unwrap().get(&edge)? > &100).then_some(())
+            (served.lock().unwrap().get(&edge)? > &choose_size(20, 100)).then_some(())
         })
         .await;
     }
 }
 
-#[tokio::test]
-async fn a_client_may_name_its_city() {
-    let cluster = Cluster::start(&["--regions", "iad,nrt"]).await;
+/// A client may name its city.
+async fn check_city_names(cluster: &Cluster) {
     for place in ["nrt", "tokyo", "Tokyo", "NRT"] {
         let reply = Client::get_with(&cluster.file().site, &[("meridian-from", place)]).await;
         assert!(reply.cache_status().starts_with("nrt-1"), "{place}: {reply:?}");

@@ -54,39 +54,44 @@ async fn count_connections(nodes: &Nodes, settings: &str, posts: u32) -> f64 {
     let front = FrontProcess::start(&[&nodes.edge], "127.0.0.1", settings).await;
     let mut client = Client::http1(&front.site).await.unwrap();
     let before = nodes.edge.metric("edge_connections_accepted_total").await;
+    let earlier_posts = nodes.origin.count("/order");
     for _ in 0..posts {
         let reply = post(&mut client, &[]).await.unwrap();
         assert_eq!((reply.text(), reply.header("keep-alive")), ("done", None));
     }
-    assert_eq!(nodes.origin.requests("/order").len(), posts as usize);
+    assert_eq!(nodes.origin.count("/order") - earlier_posts, posts as usize);
     nodes.edge.metric("edge_connections_accepted_total").await - before
 }
 
 #[tokio::test]
-async fn posts_share_a_connection() {
+async fn posts_share_a_connection_only_for_the_announced_time() {
     let nodes = start_nodes().await;
-    let connections = count_connections(&nodes, &nodes.secret_file, POSTS).await;
+    check_shared_connection(&nodes).await;
+    check_posts_without_announcement(&nodes).await;
+    check_deletes_without_announcement(&nodes).await;
+    check_slow_responses(&nodes).await;
+}
+
+/// Posts share a connection.
+async fn check_shared_connection(nodes: &Nodes) {
+    let connections = count_connections(nodes, &nodes.secret_file, POSTS).await;
     // Each stall of the machine costs one more.
     assert!(connections < f64::from(POSTS / 2), "{connections} connections");
 }
 
-#[tokio::test]
-async fn the_announced_time_starts_with_the_response() {
-    let nodes = start_nodes().await;
+/// The announced time starts with the response.
+async fn check_slow_responses(nodes: &Nodes) {
     nodes.origin.script_default(ok("done").with_delay(Duration::from_millis(1_100)));
-    assert!(count_connections(&nodes, &nodes.secret_file, 4).await < 4.0);
+    assert!(count_connections(nodes, &nodes.secret_file, 4).await < 4.0);
 }
 
-#[tokio::test]
-async fn each_post_has_a_connection_if_the_edge_announces_nothing() {
-    let nodes = start_nodes().await;
-    assert!(count_connections(&nodes, "", POSTS).await >= f64::from(POSTS));
+/// Each post has a connection if the edge announces nothing.
+async fn check_posts_without_announcement(nodes: &Nodes) {
+    assert!(count_connections(nodes, "", POSTS).await >= f64::from(POSTS));
 }
 
-/// On an idle connection that the edge has just closed, it would have to be sent again.
-#[tokio::test]
-async fn a_delete_is_as_careful_as_a_post() {
-    let nodes = start_nodes().await;
+/// On an idle connection that the edge has just closed, a `DELETE` would have to be sent again.
+async fn check_deletes_without_announcement(nodes: &Nodes) {
     let front = FrontProcess::start(&[&nodes.edge], "127.0.0.1", "").await;
     let mut client = Client::http1(&front.site).await.unwrap();
     let before = nodes.edge.metric("edge_connections_accepted_total").await;

@@ -7,6 +7,7 @@ use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
 use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok};
 use meridian_tests::process::{Process, ProcessOutput};
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
@@ -33,20 +34,36 @@ async fn done(cluster: &Cluster, words: &[&str]) -> String {
     ended.stdout
 }
 
+/// Counts its runs for `/runs`, tags `/a`, and keeps everything else out of the cache.
+const FETCHING_FUNCTION: &str = "export default { fetch(request) {
+    if (request.url.endsWith('/a')) return fetch(request, { cf: { cacheTags: ['own'] } });
+    if (!request.url.endsWith('/runs')) return fetch(request, { cache: 'no-store' });
+    request = new Request(request);
+    request.headers.set('x-runs', (request.headers.get('x-runs') ?? '') + '1');
+    return fetch(request);
+} }";
+
 #[tokio::test]
-async fn up_reloads_a_function_when_it_is_saved() {
-    let home = tempfile::tempdir().unwrap();
-    let file = save(home.path(), "hello.js", &answering("one"));
-    let words = ["--regions", "fra,nrt", "--function", file.to_str().unwrap()];
+async fn the_function_of_up_runs_before_the_shield_and_follows_its_file() {
+    let (origin, home) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
+    let (file, url) = (save(home.path(), "hello.js", FETCHING_FUNCTION), origin.url());
+    let words =
+        [&url, "--regions", "iad,fra,nrt", "--shield", "iad", "--function", file.to_str().unwrap()];
     let cluster = Cluster::start(&words).await;
-    assert_eq!(cluster.edge("fra").get("/").await.text(), "one");
-    save(home.path(), "hello.js", &answering("two"));
+    check_single_run(&cluster, &origin).await;
+    check_fetch_options(&cluster, &origin).await;
+    check_saved_file(&cluster, home.path()).await;
+}
+
+/// `up` reloads a function when it is saved.
+async fn check_saved_file(cluster: &Cluster, home: &Path) {
+    save(home, "hello.js", &answering("two"));
     for region in ["fra", "nrt"] {
         let edge = cluster.edge(region);
         let is_new = async || (edge.get("/").await.text() == "two").then_some(());
         eventually("the edge has what was saved", WAIT_TIMEOUT, is_new).await;
     }
-    save(home.path(), "hello.js", "export default {\n  fetch(");
+    save(home, "hello.js", "export default {\n  fetch(");
     let said = async || cluster.up().stderr().contains("function not loaded").then_some(());
     eventually("the terminal shows the error", WAIT_TIMEOUT, said).await;
     assert_eq!(cluster.edge("fra").get("/").await.text(), "two");
@@ -69,7 +86,17 @@ async fn up_refuses_code_that_cannot_be_loaded() {
 }
 
 #[tokio::test]
-async fn versions_go_to_some_clients_to_all_and_back() {
+async fn deployed_functions_reach_the_edges_that_can_load_them() {
+    let mut cluster =
+        Cluster::start(&["--regions", "fra,nrt", "--origin-networks", "127.0.0.1"]).await;
+    check_versions(&mut cluster).await;
+    check_merged_logs(&cluster).await;
+    check_other_host(&cluster, 1).await;
+    check_unloadable_code(&cluster).await;
+}
+
+/// Versions go to some clients to all and back.
+async fn check_versions(cluster: &mut Cluster) {
     let home = tempfile::tempdir().unwrap();
     let [one, two, broken] = [
         ("1.js", answering("one")),
@@ -77,43 +104,41 @@ async fn versions_go_to_some_clients_to_all_and_back() {
         ("3.js", "export default 7".to_owned()),
     ]
     .map(|(name, code)| save(home.path(), name, &code).to_str().unwrap().to_owned());
-    let mut cluster = Cluster::start(&["--regions", "fra,nrt"]).await;
     let (fra, nrt) = (cluster.edge("fra"), cluster.edge("nrt"));
     let now = async || [fra.get("/").await.text().to_owned(), nrt.get("/").await.text().to_owned()];
 
-    let first = run(&cluster, &["deploy", "default", &one, "--region", "nrt"]).await;
+    let first = run(cluster, &["deploy", "default", &one, "--region", "nrt"]).await;
     assert_eq!(first.status.code(), Some(2), "there is nothing for the others yet: {first:?}");
-    let told = done(&cluster, &["deploy", "default", &one, "--env", "MORE=!"]).await;
+    let told = done(cluster, &["deploy", "default", &one, "--env", "MORE=!"]).await;
     assert!(told.contains("live at 2 edges"), "{told}");
     assert_eq!(now().await, ["one!", "one!"]);
 
-    done(&cluster, &["deploy", "default", &two, "--region", "nrt"]).await;
+    done(cluster, &["deploy", "default", &two, "--region", "nrt"]).await;
     assert_eq!(now().await, ["one!", "two!"], "values stay");
-    let listed = done(&cluster, &["list", "default"]).await;
+    let listed = done(cluster, &["list", "default"]).await;
     assert!(listed.contains("all others") && listed.contains("nrt"), "{listed}");
 
-    done(&cluster, &["deploy", "default", &two]).await;
+    done(cluster, &["deploy", "default", &two]).await;
     assert_eq!(now().await, ["two!", "two!"]);
-    let refused = run(&cluster, &["deploy", "default", &broken]).await;
+    let refused = run(cluster, &["deploy", "default", &broken]).await;
     assert_eq!(refused.status.code(), Some(2), "{refused:?}");
     assert_eq!(now().await, ["two!", "two!"]);
 
-    done(&cluster, &["rollback", "default"]).await;
+    done(cluster, &["rollback", "default"]).await;
     assert_eq!(now().await, ["one!", "one!"]);
     let gone = cluster.kill(&fra.name);
     let fra = cluster.wait_for_restart(&gone).await;
     assert_eq!(fra.get("/").await.text(), "one!", "after a restart, too");
 }
 
-#[tokio::test]
-async fn edges_refuse_code_that_they_cannot_load() {
+/// Edges refuse code that they cannot load.
+async fn check_unloadable_code(cluster: &Cluster) {
     let home = tempfile::tempdir().unwrap();
-    let file = save(home.path(), "a.js", &answering("good"));
-    let cluster = Cluster::start(&["--regions", "fra"]).await;
-    done(&cluster, &["deploy", "default", file.to_str().unwrap()]).await;
+    let file = save(home.path(), "a.js", "export default { fetch: () => new Response('good') }");
+    done(cluster, &["deploy", "default", file.to_str().unwrap()]).await;
 
     // As another program might write it, without a check.
-    let control = Control::for_cluster(&cluster);
+    let control = Control::for_cluster(cluster);
     let code = "export default { fetch( {";
     let hash = sha256(code);
     let put = async |key: &str, value: serde_json::Value| {
@@ -136,21 +161,20 @@ async fn edges_refuse_code_that_they_cannot_load() {
         Some(view["refused"].clone()).filter(|refused| refused["message"].is_string())
     })
     .await;
-    assert!(done(&cluster, &["logs", "default"]).await.contains("not loaded"));
+    assert!(done(cluster, &["logs", "default"]).await.contains("not loaded"));
     assert_eq!(refused["version"], format!("sha256:{hash}"));
     assert_eq!(fra.get("/").await.text(), "good", "the last good one stays");
 }
 
-#[tokio::test]
-async fn function_logs_of_all_edges_are_merged() {
+/// Function logs of all edges are merged.
+async fn check_merged_logs(cluster: &Cluster) {
     let home = tempfile::tempdir().unwrap();
     let code = "export default { fetch(request) { console.log('saw', new URL(request.url).pathname); return new Response('') } }";
     let file = save(home.path(), "a.js", code);
-    let cluster = Cluster::start(&["--regions", "fra,nrt"]).await;
-    done(&cluster, &["deploy", "default", file.to_str().unwrap()]).await;
+    done(cluster, &["deploy", "default", file.to_str().unwrap()]).await;
     cluster.edge("fra").get("/one").await;
     cluster.edge("nrt").get("/two").await;
-    let text = done(&cluster, &["logs", "default"]).await;
+    let text = done(cluster, &["logs", "default"]).await;
     let lines: Vec<&str> = text.lines().collect();
     assert!(lines[0].contains("fra-1") && lines[0].ends_with("saw /one"), "{text}");
     assert!(lines[1].contains("nrt-1") && lines[1].ends_with("saw /two"), "{text}");
@@ -158,28 +182,17 @@ async fn function_logs_of_all_edges_are_merged() {
     eventually("the terminal shows the line", WAIT_TIMEOUT, shown).await;
 }
 
-#[tokio::test]
-async fn a_function_runs_at_the_clients_edge_and_not_at_the_shield() {
-    let (origin, home) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
-    origin.script_fn("/a", |seen: &ReceivedRequest| {
+/// A function runs at the client's edge and not at the shield.
+async fn check_single_run(cluster: &Cluster, origin: &ScriptedOrigin) {
+    origin.script_fn("/runs", |seen: &ReceivedRequest| {
         let runs = seen.header("x-runs").unwrap_or("0").to_owned();
         ok(runs).header("cache-control", "max-age=60")
     });
-    let code = "export default { fetch(request) {
-        request = new Request(request);
-        request.headers.set('x-runs', (request.headers.get('x-runs') ?? '') + '1');
-        return fetch(request);
-    } }";
-    let file = save(home.path(), "a.js", code);
-    let url = origin.url();
-    let words =
-        [&url, "--regions", "iad,fra,nrt", "--shield", "iad", "--function", file.to_str().unwrap()];
-    let cluster = Cluster::start(&words).await;
     for region in ["fra", "nrt", "iad"] {
-        let reply = cluster.edge(region).get("/a").await;
+        let reply = cluster.edge(region).get("/runs").await;
         assert_eq!(reply.text(), "1", "{region}: {reply:?}");
     }
-    assert_eq!(origin.count("/a"), 1, "the shield has it under the same key");
+    assert_eq!(origin.count("/runs"), 1, "the shield has it under the same key");
 }
 
 #[tokio::test]
@@ -225,7 +238,9 @@ fn make_large(text: &str, random: usize, size: usize) -> String {
 
 #[tokio::test]
 async fn large_code_is_deployed_in_parts_and_removed_with_them() {
-    for mode in ["cp", "ap"] {
+    // The random bytes need two parts at any of these sizes.
+    let later_size = choose_size(128 << 10, 1 << 20);
+    for (mode, first_size) in [("cp", 5 << 20), ("ap", choose_size(128 << 10, 5 << 20))] {
         let mut cluster =
             Cluster::start(&["--regions", "fra", "--replicas", "1", "--consistency", mode]).await;
         let (fra, home) = (cluster.edge("fra"), tempfile::tempdir().unwrap());
@@ -234,7 +249,7 @@ async fn large_code_is_deployed_in_parts_and_removed_with_them() {
             run(cluster, &["deploy", "default", file.to_str().unwrap(), "--timeout", "1m"]).await
         };
         assert!(deploy(&cluster, "", (5 << 20) + 1).await.stderr.contains("at most 5MiB"));
-        for (text, size) in [("one", 5 << 20), ("two", 1 << 20)] {
+        for (text, size) in [("one", first_size), ("two", later_size)] {
             let ended = deploy(&cluster, text, size).await;
             assert_eq!(fra.get("/").await.text(), text, "{ended:?}");
         }
@@ -265,57 +280,42 @@ async fn large_code_is_deployed_in_parts_and_removed_with_them() {
                 .count()
         };
         assert_eq!(count_code().await, 6, "two indexes with two parts each");
-        assert!(deploy(&cluster, "three", 1 << 20).await.status.success());
+        assert!(deploy(&cluster, "three", later_size).await.status.success());
         assert_eq!(count_code().await, 6);
     }
 }
 
 #[tokio::test]
 async fn other_hosts_must_be_in_origin_networks() {
+    check_other_host(&Cluster::start(&["--origin-networks", "127.0.0.2"]).await, 0).await;
+}
+
+/// A function fetches from `localhost`, which gets this many `requests`.
+async fn check_other_host(cluster: &Cluster, requests: usize) {
     let (other, home) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
     other.script("/", ok("other"));
     let url = other.url().replace("127.0.0.1", "localhost");
     let code = format!("export default {{ fetch: () => fetch('{url}') }}");
     let file = save(home.path(), "a.js", &code);
-    for (network, requests) in [("127.0.0.2", 0), ("127.0.0.1", 1)] {
-        let cluster =
-            Cluster::start(&["--regions", "fra", "--replicas", "1", "--origin-networks", network])
-                .await;
-        done(&cluster, &["deploy", "default", file.to_str().unwrap(), "--fetch-origin", &url])
-            .await;
-        cluster.edge("fra").get("/").await;
-        let log = done(&cluster, &["logs", "default"]).await;
-        assert_eq!(
-            (other.count("/"), log.contains("origin_networks")),
-            (requests, requests == 0),
-            "{log}"
-        );
-    }
+    done(cluster, &["deploy", "default", file.to_str().unwrap(), "--fetch-origin", &url]).await;
+    cluster.edge("fra").get("/").await;
+    let log = done(cluster, &["logs", "default"]).await;
+    assert_eq!(
+        (other.count("/"), log.contains("origin_networks")),
+        (requests, requests == 0),
+        "{log}"
+    );
 }
 
-#[tokio::test]
-async fn a_shield_does_not_undo_the_options_of_a_fetch() {
-    let (origin, home) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
+/// A shield does not undo the options of a fetch.
+async fn check_fetch_options(cluster: &Cluster, origin: &ScriptedOrigin) {
     origin.script_default(ok("page").header("cache-control", "max-age=600"));
-    let code = "export default { fetch: request => fetch(request,
-        request.url.endsWith('/a') ? { cf: { cacheTags: ['own'] } } : { cache: 'no-store' }) }";
-    let (file, url) = (save(home.path(), "a.js", code), origin.url());
-    let cluster = Cluster::start(&[
-        &url,
-        "--regions",
-        "iad,fra",
-        "--shield",
-        "iad",
-        "--function",
-        file.to_str().unwrap(),
-    ])
-    .await;
     for round in 1..=2 {
         for path in ["/a", "/a", "/b", "/b"] {
             cluster.edge("fra").get(path).await;
         }
         assert_eq!((origin.count("/a"), origin.count("/b")), (round, 2 * round));
-        Control::for_cluster(&cluster).purge_everywhere(&json!({"tag": "own"})).await;
+        Control::for_cluster(cluster).purge_everywhere(&json!({"tag": "own"})).await;
     }
 }
 

@@ -38,6 +38,15 @@ async fn wait_for_status(cluster: &Cluster, arguments: &[&str], text: &str) -> S
     .await
 }
 
+/// Waits until the status of the first replica fits. That is much cheaper than polling the command.
+async fn wait_for_replica(cluster: &Cluster, fits: impl Fn(&Value) -> bool) {
+    let url = format!("{}/v1/status", cluster.file().controls[0].url);
+    eventually("the replica has the expected status", WAIT_TIMEOUT, async || {
+        fits(&Client::get(&url).await.json()).then_some(())
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn an_origin_that_stops_and_returns_is_noticed_without_traffic() {
     let origin = ScriptedOrigin::start().await;
@@ -113,6 +122,8 @@ async fn what_visitors_get_comes_from_the_front_door() {
     for edge in ["fra-1", "iad-1"] {
         cluster.net(&["cut", edge, "control"]).await;
     }
+    wait_for_replica(&cluster, |it| it["problems"].to_string().matches("edge_down").count() == 2)
+        .await;
     for arguments in [&[][..], &remote] {
         wait_for_status(&cluster, arguments, "edge_down iad-1").await;
         let shown = wait_for_status(&cluster, arguments, "edge_down fra-1").await;
@@ -122,6 +133,7 @@ async fn what_visitors_get_comes_from_the_front_door() {
     assert!(shown.contains("visitors are served"), "{shown}");
     assert_eq!(Client::get(&file.site).await.status, 200);
     cluster.net(&["heal"]).await;
+    wait_for_replica(&cluster, |it| it["problems"] == json!([])).await;
     let shown = wait_for_status(&cluster, &remote, "No problems").await;
     assert!(!shown.contains("front door"), "it was found, and `up` locates visitors: {shown}");
 
@@ -149,6 +161,7 @@ async fn replicas_notice_that_the_last_front_door_is_gone() {
     let remote = ["--check", "--control", control.as_str()];
     wait_for_status(&cluster, &remote, "No problems").await;
     let frozen = freeze(cluster.front_pid().unwrap());
+    wait_for_replica(&cluster, |it| it["front_doors"][0]["is_polling"] == false).await;
     wait_for_status(&cluster, &remote, &format!("No front door is running. {SITE_LOST}")).await;
     drop(frozen);
     wait_for_status(&cluster, &remote, "No problems").await;

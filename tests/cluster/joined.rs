@@ -22,3 +22,14 @@ mod shields;
 mod site_job;
 mod status;
 mod tokens;
+
+use meridian_tests::init_cluster::InitCluster;
+
+#[tokio::test]
+async fn a_new_cluster_takes_its_first_site_and_further_nodes() {
+    let mut cluster = InitCluster::start().await;
+    site_job::check_early_job(&mut cluster).await;
+    tokens::check_rotated_edge_token(&mut cluster).await;
+    shields::check_refused_shields(&cluster).await;
+    addresses::check_listeners(&cluster).await;
+}

@@ -148,8 +148,16 @@ async fn over_tls(cluster: &Cluster, url: &str, host: &str) -> Reply {
 }
 
 #[tokio::test]
-async fn a_cluster_serves_https_for_each_name_of_this_machine() {
-    let cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
+async fn a_cluster_serves_https_and_http3() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script("/", ok("home"));
+    let cluster = Cluster::start(&[&origin.url()]).await;
+    check_http3(&cluster, &origin).await;
+    check_names(&cluster).await;
+}
+
+/// A cluster serves HTTPS for each name of this machine.
+async fn check_names(cluster: &Cluster) {
     let (https, edge) = (cluster.file().https.unwrap(), cluster.edge("fra").https.unwrap());
     assert!(cluster.up().stdout().contains(&format!("{https}: `meridian trust`")));
     for (url, host) in [
@@ -158,7 +166,7 @@ async fn a_cluster_serves_https_for_each_name_of_this_machine() {
         (&https, "a.localhost"),
         (&edge, "127.0.0.1"),
     ] {
-        assert_eq!(over_tls(&cluster, url, host).await.status, StatusCode::OK, "{url} {host}");
+        assert_eq!(over_tls(cluster, url, host).await.status, StatusCode::OK, "{url} {host}");
     }
 
     let control = cluster.file().controls.first().unwrap().url.clone();
@@ -175,24 +183,18 @@ async fn a_cluster_serves_https_for_each_name_of_this_machine() {
         (reply.header("location") == Some(location.as_str())).then_some(())
     })
     .await;
-    let reply = over_tls(&cluster, &https, "shop.localhost").await;
+    let reply = over_tls(cluster, &https, "shop.localhost").await;
     assert_eq!(reply.status, StatusCode::OK);
 }
 
-#[tokio::test]
-async fn browsers_get_http3_at_the_front_door() {
-    let origin = ScriptedOrigin::start().await;
+/// Browsers get HTTP/3 at the front door.
+async fn check_http3(cluster: &Cluster, origin: &ScriptedOrigin) {
     origin.script("/a", ok("a").header("alt-svc", "h3=\":1\""));
     origin.script("/upload", ok("thanks"));
-    let site = format!("http://{}", origin.address());
-    let cluster = Cluster::start(&[&site, "--regions", "fra", "--replicas", "1"]).await;
     let https = cluster.file().https.unwrap();
     let port = https.rsplit_once(':').unwrap().1;
     let alternative = format!("h3=\":{port}\"; ma=86400");
-    assert_eq!(
-        over_tls(&cluster, &https, "localhost").await.header("alt-svc"),
-        Some(&*alternative)
-    );
+    assert_eq!(over_tls(cluster, &https, "localhost").await.header("alt-svc"), Some(&*alternative));
     assert_eq!(Client::get(&cluster.file().site).await.header("alt-svc"), None, "in clear text");
 
     let authority = fs::read(cluster.home().join(".local/share/meridian/ca/ca.pem")).unwrap();

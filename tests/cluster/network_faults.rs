@@ -61,7 +61,9 @@ async fn origin() -> ScriptedOrigin {
     let short = "max-age=1, stale-if-error=600";
     origin.script("/stale", close("stale").header("cache-control", short));
     origin.script("/miss", close("miss").header("cache-control", "max-age=600"));
-    origin.script("/other", close("other").header("cache-control", "max-age=600"));
+    for path in ["/other", "/delayed", "/healed"] {
+        origin.script(path, close("other").header("cache-control", "max-age=600"));
+    }
     origin
 }
 
@@ -76,15 +78,21 @@ async fn is_stale(edge: &Node, path: &str) {
 }
 
 #[tokio::test]
-async fn edges_without_an_origin_serve_stored_responses_and_fail_in_time() {
+async fn faults_of_origin_links_affect_only_misses() {
     let origin = origin().await;
     let arguments = [&*origin.url(), "--regions", "fra,iad", "--preserve-host", "no"];
     let cluster = Cluster::with_origin_settings(&short_timeouts(), &arguments).await;
+    check_cut_origin(&cluster, &origin).await;
+    check_slow_origin(&cluster).await;
+}
+
+/// Edges without an origin serve stored responses and fail in time.
+async fn check_cut_origin(cluster: &Cluster, origin: &ScriptedOrigin) {
     let (edge, other) = (cluster.edge("fra"), cluster.edge("iad"));
     for path in ["/fresh", "/stale"] {
         assert_eq!(edge.get(path).await.status, 200);
     }
-    order(&cluster, "cut fra origin").await;
+    order(cluster, "cut fra origin").await;
 
     let fresh = edge.get("/fresh").await;
     assert!(fresh.cache_status().contains("; hit"), "{fresh:?}");
@@ -97,7 +105,7 @@ async fn edges_without_an_origin_serve_stored_responses_and_fail_in_time() {
     assert_eq!((origin.count("/stale"), origin.count("/miss")), (1, 0), "nothing got through");
     assert_eq!(other.get("/other").await.status, 200, "another edge's link is whole");
 
-    order(&cluster, "heal").await;
+    order(cluster, "heal").await;
     let healed = edge.get("/miss").await;
     assert_eq!((healed.status.as_u16(), healed.text()), (200, "miss"), "{healed:?}");
     assert_eq!(origin.count("/miss"), 1, "what was asked during the cut is not delivered later");
@@ -110,102 +118,106 @@ async fn edges_without_an_origin_serve_stored_responses_and_fail_in_time() {
 }
 
 #[tokio::test]
-async fn clients_leave_a_region_without_an_origin_only_if_another_has_one() {
+async fn clients_leave_a_region_without_an_origin_and_return() {
     let origin = origin().await;
     let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,iad"]).await;
+    check_first_loss(&cluster).await;
+    check_second_loss(&cluster).await;
+}
+
+/// Clients leave a region without an origin only if another has one.
+async fn check_first_loss(cluster: &Cluster) {
     let (edge, other) = (cluster.edge("fra"), cluster.edge("iad"));
-    is_steered_to(&cluster, "fra", "fra", WAIT_TIMEOUT).await;
-    order(&cluster, "cut fra origin").await;
+    is_steered_to(cluster, "fra", "fra", WAIT_TIMEOUT).await;
+    order(cluster, "cut fra origin").await;
     // One visitor is enough, and the other region needs none.
     assert_eq!(edge.get("/miss").await.status, 504);
-    is_steered_to(&cluster, "fra", "iad", WAIT_TIMEOUT).await;
+    is_steered_to(cluster, "fra", "iad", WAIT_TIMEOUT).await;
     assert_eq!(other.get("/miss").await.text(), "miss");
     let status = cluster.run(&["status", "--json"]).await;
     assert!(status.stdout.contains("edge_without_origin"), "{status:?}");
     assert!(!status.stdout.contains("edge_down"), "{status:?}");
 
-    order(&cluster, "cut iad origin").await;
-    is_steered_to(&cluster, "fra", "fra", WAIT_TIMEOUT).await;
-    order(&cluster, "heal iad origin").await;
-    is_steered_to(&cluster, "fra", "iad", WAIT_TIMEOUT).await;
-    order(&cluster, "heal").await;
-    is_steered_to(&cluster, "fra", "fra", WAIT_TIMEOUT).await;
+    order(cluster, "cut iad origin").await;
+    is_steered_to(cluster, "fra", "fra", WAIT_TIMEOUT).await;
+    order(cluster, "heal iad origin").await;
+    is_steered_to(cluster, "fra", "iad", WAIT_TIMEOUT).await;
+    order(cluster, "heal").await;
+    is_steered_to(cluster, "fra", "fra", WAIT_TIMEOUT).await;
 }
 
-#[tokio::test]
-async fn clients_return_later_to_a_region_that_loses_the_origin_again() {
-    let origin = origin().await;
-    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,iad"]).await;
+/// Clients return later to a region that loses the origin again.
+async fn check_second_loss(cluster: &Cluster) {
     let edge = cluster.edge("fra");
-    is_steered_to(&cluster, "fra", "fra", WAIT_TIMEOUT).await;
-    let mut cut_at = Instant::now();
-    for path in ["/miss", "/other"] {
-        cut_at = Instant::now();
-        order(&cluster, "cut fra origin").await;
-        eventually("clients leave the region", WAIT_TIMEOUT, async || {
-            assert!(edge.get(path).await.status.is_server_error());
-            (steered(&cluster, "fra").await == cluster.edge("iad").url).then_some(())
-        })
-        .await;
-        order(&cluster, "heal").await;
-        is_steered_to(&cluster, "fra", "fra", WAIT_TIMEOUT).await;
-    }
+    let cut_at = Instant::now();
+    order(cluster, "cut fra origin").await;
+    eventually("clients leave the region", WAIT_TIMEOUT, async || {
+        assert!(edge.get("/other").await.status.is_server_error());
+        (steered(cluster, "fra").await == cluster.edge("iad").url).then_some(())
+    })
+    .await;
+    order(cluster, "heal").await;
+    is_steered_to(cluster, "fra", "fra", WAIT_TIMEOUT).await;
     // A slow machine only adds to the 3 s of silence, four probes and the wait of 15 s.
     assert!(cut_at.elapsed() > Duration::from_secs(20), "{:?}", cut_at.elapsed());
 }
 
 #[tokio::test]
-async fn edges_without_control_lose_their_clients_but_still_serve() {
+async fn links_are_shown_and_nodes_serve_without_control() {
     let site = Site::small();
     let cluster = Cluster::with_default_timeouts(&[site.argument(), "--regions", "iad,fra"]).await;
-    is_steered_to(&cluster, "fra", "fra", WAIT_TIMEOUT).await;
+    check_link_commands(&cluster).await;
+    order(&cluster, "heal").await;
+    check_front_without_control(&cluster).await;
+    order(&cluster, "heal").await;
+    check_edge_without_control(&cluster).await;
+}
+
+/// Edges without control lose their clients but still serve.
+async fn check_edge_without_control(cluster: &Cluster) {
+    is_steered_to(cluster, "fra", "fra", WAIT_TIMEOUT).await;
     let edge = cluster.edge("fra");
     // Both directions, and each alone: lost heartbeats, and lost answers.
     for cut in ["cut fra-1 control", "cut fra-1 control --one-way", "cut control fra-1 --one-way"] {
-        order(&cluster, cut).await;
-        is_steered_to(&cluster, "fra", "iad", WAIT_TIMEOUT).await;
+        order(cluster, cut).await;
+        is_steered_to(cluster, "fra", "iad", WAIT_TIMEOUT).await;
         assert_eq!(edge.get("/style.css").await.status, 200);
-        order(&cluster, "heal").await;
-        is_steered_to(&cluster, "fra", "fra", WAIT_TIMEOUT).await;
+        order(cluster, "heal").await;
+        is_steered_to(cluster, "fra", "fra", WAIT_TIMEOUT).await;
     }
 }
 
-#[tokio::test]
-async fn front_doors_continue_without_control() {
-    let cluster = Cluster::with_default_timeouts(&["--regions", "iad,fra"]).await;
+/// Front doors continue without control.
+async fn check_front_without_control(cluster: &Cluster) {
     let cut = async || {
-        order(&cluster, "cut front control").await;
+        order(cluster, "cut front control").await;
         for region in ["iad", "fra"] {
-            if steered(&cluster, region).await != cluster.edge(region).url {
+            if steered(cluster, region).await != cluster.edge(region).url {
                 // The cut preserves a failover.
-                order(&cluster, "heal").await;
-                is_steered_to(&cluster, region, region, WAIT_TIMEOUT).await;
+                order(cluster, "heal").await;
+                is_steered_to(cluster, region, region, WAIT_TIMEOUT).await;
                 return None;
             }
         }
         Some(())
     };
     cluster.tolerate_failover("clients keep the edge of their region", cut).await;
-    order(&cluster, "cut edge control").await;
-    assert_eq!(steered(&cluster, "fra").await, cluster.edge("fra").url, "it cannot know better");
-    order(&cluster, "heal front control").await;
-    is_steered_to(&cluster, "fra", "fra", WAIT_TIMEOUT).await;
+    order(cluster, "cut edge control").await;
+    assert_eq!(steered(cluster, "fra").await, cluster.edge("fra").url, "it cannot know better");
+    order(cluster, "heal front control").await;
+    is_steered_to(cluster, "fra", "fra", WAIT_TIMEOUT).await;
 }
 
-#[tokio::test]
-async fn slow_origin_links_delay_only_misses() {
-    let origin = origin().await;
-    let cluster =
-        Cluster::with_origin_settings(&short_timeouts(), &[&origin.url(), "--regions", "fra"])
-            .await;
+/// Slow origin links delay only misses.
+async fn check_slow_origin(cluster: &Cluster) {
     let edge = cluster.edge("fra");
     assert_eq!(edge.get("/fresh").await.status, 200);
-    order(&cluster, "delay edge origin 1h").await;
+    order(cluster, "delay edge origin 1h").await;
     assert!(edge.get("/fresh").await.cache_status().contains("; hit"));
-    let miss = edge.get("/miss").await;
+    let miss = edge.get("/delayed").await;
     assert_short_timeout(&miss);
-    order(&cluster, "heal edge origin").await;
-    assert_eq!(edge.get("/other").await.status, 200);
+    order(cluster, "heal edge origin").await;
+    assert_eq!(edge.get("/healed").await.status, 200);
 }
 
 #[tokio::test]
@@ -240,11 +252,16 @@ async fn isolated_regions_serve_stored_responses() {
 }
 
 #[tokio::test]
-async fn restarted_nodes_keep_their_links() {
-    let site = Site::small();
-    let mut cluster = Cluster::start(&[site.argument(), "--regions", "fra"]).await;
+async fn nodes_recover_from_restarts_freezes_and_packet_loss() {
+    let mut cluster = Cluster::start(&[]).await;
+    check_restart(&mut cluster).await;
+    check_freeze_and_loss(&cluster).await;
+}
+
+/// Restarted nodes keep their links.
+async fn check_restart(cluster: &mut Cluster) {
     let edge = cluster.edge("fra");
-    let before = order(&cluster, "show --json").await.stdout;
+    let before = order(cluster, "show --json").await.stdout;
     let killed = cluster.kill("origin-1");
     cluster.wait_for_restart(&killed).await;
     assert_eq!(edge.get("/style.css").await.status, 200);
@@ -253,23 +270,22 @@ async fn restarted_nodes_keep_their_links() {
         let links = reported.get("links").and_then(Value::as_array).unwrap();
         links.iter().map(|link| link.get("listen").unwrap().clone()).collect()
     };
-    assert_eq!(listens(&before), listens(&order(&cluster, "show --json").await.stdout));
+    assert_eq!(listens(&before), listens(&order(cluster, "show --json").await.stdout));
 }
 
-#[tokio::test]
-async fn shows_links_and_rejects_unknown_names() {
-    let cluster = Cluster::start(&["--regions", "iad,fra"]).await;
-    let shown = order(&cluster, "show").await.stdout;
+/// `net` shows links and rejects unknown names.
+async fn check_link_commands(cluster: &Cluster) {
+    let shown = order(cluster, "show").await.stdout;
     assert!(shown.contains("links, none of them cut") && shown.lines().count() == 1, "{shown}");
-    let shown = order(&cluster, "show --all").await.stdout;
+    let shown = order(cluster, "show --all").await.stdout;
     for pair in ["fra-1      control-1", "fra-1      origin-1", "control-1  fra-1"] {
         assert!(shown.contains(pair), "no {pair} in\n{shown}");
     }
-    let reported = order(&cluster, "delay iad-1 origin-1 20ms --jitter 5ms").await.stdout;
+    let reported = order(cluster, "delay iad-1 origin-1 20ms --jitter 5ms").await.stdout;
     assert!(reported.contains("+20ms, jitter 5ms"), "{reported}");
     assert!(!reported.contains("fra-1"), "only what was changed is told: {reported}");
     assert!(reported.starts_with("A round trip now takes 40ms longer"), "{reported}");
-    let reported = order(&cluster, "delay iad-1 origin-1 5ms --one-way").await.stdout;
+    let reported = order(cluster, "delay iad-1 origin-1 5ms --one-way").await.stdout;
     assert!(reported.contains("takes 25ms longer: 5ms out and 20ms in"), "{reported}");
     let rows = [
         ("cut fre origin", "unknown node, region or role \"fre\""),
@@ -278,7 +294,7 @@ async fn shows_links_and_rejects_unknown_names() {
         ("rate fra origin 0B", "must be above 0"),
     ];
     for (words, why) in rows {
-        let refused = net(&cluster, words).await;
+        let refused = net(cluster, words).await;
         assert_eq!(refused.status.code(), Some(2), "{words}: {}", refused.stderr);
         assert!(refused.stderr.contains(why), "{words}: {}", refused.stderr);
         assert_eq!(refused.stdout, "", "{words}");
@@ -300,9 +316,16 @@ async fn direct_links_cannot_be_changed() {
 }
 
 #[tokio::test]
-async fn distant_replicas_agree() {
-    let cluster =
-        Cluster::start(&["--rtt", "real", "--regions", "iad,fra,nrt", "--replicas", "3"]).await;
+async fn a_cluster_works_over_real_distances() {
+    let site = Site::small();
+    let words = [site.argument(), "--rtt", "real", "--regions", "iad,fra,nrt", "--replicas", "3"];
+    let cluster = Cluster::start(&words).await;
+    check_agreement(&cluster).await;
+    check_round_trips(&cluster).await;
+}
+
+/// Distant replicas agree.
+async fn check_agreement(cluster: &Cluster) {
     for number in 0..5 {
         let url = format!("http://x/{number}");
         let dir = cluster.dir().to_str().unwrap();
@@ -312,10 +335,8 @@ async fn distant_replicas_agree() {
     }
 }
 
-#[tokio::test]
-async fn misses_take_real_round_trips() {
-    let site = Site::small();
-    let cluster = Cluster::start(&[site.argument(), "--regions", "iad,fra", "--rtt", "real"]).await;
+/// Misses take real round trips.
+async fn check_round_trips(cluster: &Cluster) {
     let took = async |edge: &Node| {
         let start = Instant::now();
         assert_eq!(edge.get("/style.css").await.status, 200);
@@ -325,32 +346,31 @@ async fn misses_take_real_round_trips() {
     // request.
     let far = took(&cluster.edge("fra")).await;
     assert!(far > Duration::from_millis(120), "{far:?}");
-    order(&cluster, "heal").await;
-    let shown = order(&cluster, "show").await.stdout;
+    order(cluster, "heal").await;
+    let shown = order(cluster, "show").await.stdout;
     assert!(shown.contains("+4"), "healing returns to the distance, not to nothing: {shown}");
 }
 
-#[tokio::test]
-async fn nodes_freeze_and_links_drop_packets_until_healed() {
-    let cluster = Cluster::start(&[]).await;
+/// Nodes freeze and links drop packets until healed.
+async fn check_freeze_and_loss(cluster: &Cluster) {
     let wait_for_frozen = async |want: Value| {
         eventually(format!("{want} are frozen"), WAIT_TIMEOUT, async || {
             let shown: Value =
-                serde_json::from_str(&order(&cluster, "show --json").await.stdout).unwrap();
+                serde_json::from_str(&order(cluster, "show --json").await.stdout).unwrap();
             (shown["frozen"] == want).then_some(())
         })
         .await;
     };
-    assert_eq!(net(&cluster, "freeze fra-9").await.status.code(), Some(2));
-    assert_eq!(order(&cluster, "freeze edge").await.stdout.trim(), "frozen: fra-1");
-    order(&cluster, "freeze origin-1").await;
+    assert_eq!(net(cluster, "freeze fra-9").await.status.code(), Some(2));
+    assert_eq!(order(cluster, "freeze edge").await.stdout.trim(), "frozen: fra-1");
+    order(cluster, "freeze origin-1").await;
     wait_for_frozen(["origin-1", "fra-1"].into()).await;
-    order(&cluster, "thaw origin").await;
+    order(cluster, "thaw origin").await;
     wait_for_frozen(["fra-1"].into()).await;
-    assert!(order(&cluster, "loss edge origin 20%").await.stdout.contains("20% loss"));
-    assert_eq!(net(&cluster, "loss edge origin 100%").await.status.code(), Some(2));
-    assert_eq!(order(&cluster, "heal").await.stdout, "All links are restored.\n");
-    assert!(!order(&cluster, "show").await.stdout.contains("loss"));
+    assert!(order(cluster, "loss edge origin 20%").await.stdout.contains("20% loss"));
+    assert_eq!(net(cluster, "loss edge origin 100%").await.status.code(), Some(2));
+    assert_eq!(order(cluster, "heal").await.stdout, "All links are restored.\n");
+    assert!(!order(cluster, "show").await.stdout.contains("loss"));
     wait_for_frozen(Value::Array(Vec::new())).await;
     assert_eq!(cluster.edge("fra").get("/").await.status, 200);
 }

@@ -41,13 +41,20 @@ async fn assert_own_hosts(url: &str) {
 #[tokio::test]
 async fn up_sends_the_clients_host_with_every_method() {
     let origin = start_origin().await;
+    let cluster = Cluster::start(&[&origin.url()]).await;
+    assert_own_hosts(&cluster.file().site).await;
+    check_https_host(&cluster).await;
+    check_login(&cluster, &origin).await;
+}
+
+#[tokio::test]
+async fn up_sends_the_clients_host_for_a_site_file() {
+    let origin = start_origin().await;
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("site.toml");
     fs::write(&file, format!("origin = '{}'", origin.url())).unwrap();
-    for source in [origin.url().as_str(), file.to_str().unwrap()] {
-        let cluster = Cluster::start(&[source]).await;
-        assert_own_hosts(&cluster.file().site).await;
-    }
+    let cluster = Cluster::start(&[file.to_str().unwrap()]).await;
+    assert_own_hosts(&cluster.file().site).await;
 }
 
 /// A connection to `https://localhost` at the site's port, and that host.
@@ -101,11 +108,9 @@ async fn seeds_and_outage_checks_mean_the_page_that_a_visitor_of_their_url_gets(
     assert!(!cluster.run_ok(&["outage", "--url", &url]).await.contains("Nobody"));
 }
 
-#[tokio::test]
-async fn up_sends_the_host_of_its_https_address() {
-    let origin = start_origin().await;
-    let cluster = Cluster::start(&[&origin.url()]).await;
-    let (mut client, host) = connect_over_https(&cluster).await;
+/// `up` sends the host of its HTTPS address.
+async fn check_https_host(cluster: &Cluster) {
+    let (mut client, host) = connect_over_https(cluster).await;
     for method in [Method::POST, Method::GET] {
         let request = Request::builder().method(&method).uri("/page").body(Bytes::new()).unwrap();
         assert_eq!(
@@ -117,37 +122,41 @@ async fn up_sends_the_host_of_its_https_address() {
 }
 
 #[tokio::test]
-async fn seeds_shields_load_and_purges_of_up_mean_the_visitors_page() {
-    let origin = start_origin().await;
-    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,iad", "--shield", "iad"]).await;
-    let site = cluster.file().site;
-    let page = format!("{site}/page");
-    cluster.run_ok(&["seed", "/page"]).await;
-    assert!(cluster.run_ok(&["explain", "/page"]).await.contains("next    hit"));
-    let paths = cluster.home().join("paths");
-    fs::write(&paths, "/page\n").unwrap();
-    cluster.run_ok(&["load", "--paths", paths.to_str().unwrap(), "--requests", "20"]).await;
-    cluster.run_ok(&["load", "--trace", paths.to_str().unwrap()]).await;
-    Client::get(&page).await;
-    assert_eq!(origin.count("/page"), 1);
-
-    let localhost = name_localhost(&site);
-    for url in ["/page", &page, &format!("http://{localhost}/page")] {
-        Client::get_with(&page, &[("host", &localhost)]).await;
-        cluster.run_ok(&["purge", "--url", url, "--wait", "effective", "--timeout", "30s"]).await;
-        let before = origin.count("/page");
-        for host in [address(&site), &localhost] {
-            Client::get_with(&page, &[("host", host)]).await;
-        }
-        assert_eq!(origin.count("/page"), before + 2, "{url}");
-    }
-}
-
-#[tokio::test]
-async fn the_ports_of_the_edges_share_seeds_shields_and_region_caches() {
+async fn edge_ports_and_commands_mean_the_visitors_page() {
     let origin = start_origin().await;
     let words = [&origin.url(), "--regions", "fra,iad", "--edges", "2", "--shield", "iad"];
     let cluster = Cluster::start(&words).await;
+    check_edge_ports(&cluster, &origin).await;
+    check_commands(&cluster, &origin).await;
+}
+
+/// Seeds, shields, load and purges mean the visitor's page.
+async fn check_commands(cluster: &Cluster, origin: &ScriptedOrigin) {
+    let site = cluster.file().site;
+    let page = format!("{site}/item");
+    cluster.run_ok(&["seed", "/item"]).await;
+    assert!(cluster.run_ok(&["explain", "/item"]).await.contains("next    hit"));
+    let paths = cluster.home().join("paths");
+    fs::write(&paths, "/item\n").unwrap();
+    cluster.run_ok(&["load", "--paths", paths.to_str().unwrap(), "--requests", "20"]).await;
+    cluster.run_ok(&["load", "--trace", paths.to_str().unwrap()]).await;
+    Client::get(&page).await;
+    assert_eq!(origin.count("/item"), 1);
+
+    let localhost = name_localhost(&site);
+    for url in ["/item", &page, &format!("http://{localhost}/item")] {
+        Client::get_with(&page, &[("host", &localhost)]).await;
+        cluster.run_ok(&["purge", "--url", url, "--wait", "effective", "--timeout", "30s"]).await;
+        let before = origin.count("/item");
+        for host in [address(&site), &localhost] {
+            Client::get_with(&page, &[("host", host)]).await;
+        }
+        assert_eq!(origin.count("/item"), before + 2, "{url}");
+    }
+}
+
+/// The ports of the edges share seeds shields and region caches.
+async fn check_edge_ports(cluster: &Cluster, origin: &ScriptedOrigin) {
     let file = cluster.file();
     cluster.run_ok(&["seed", "/page?seeded"]).await;
     let site = address(&file.site);
@@ -169,14 +178,12 @@ async fn the_ports_of_the_edges_share_seeds_shields_and_region_caches() {
     }
 }
 
+/// A login at the port of an edge has one host and no foreign origin.
 /// Jupyter names its cookie after `Host`, and Django compares `Origin` with it.
-#[tokio::test]
-async fn a_login_at_the_port_of_an_edge_has_one_host_and_no_foreign_origin() {
-    let origin = ScriptedOrigin::start().await;
+async fn check_login(cluster: &Cluster, origin: &ScriptedOrigin) {
     origin.script_fn("/login", |seen| {
         ok(["host", "origin", "referer"].map(|name| seen.header(name).unwrap()).join(" "))
     });
-    let cluster = Cluster::start(&[&origin.url()]).await;
     let edge = cluster.edge("fra").url;
     let site = cluster.file().site;
     let send = async |method: Method, host: &str, from: &str, more: &[(&str, &str)]| {

@@ -26,20 +26,20 @@ async fn ctrl_c_leaves_no_process_and_no_port() {
 }
 
 #[tokio::test]
-async fn sigterm_leaves_no_process_and_no_port() {
-    let ended = Cluster::start(&[]).await.stop(Signal::TERM).await;
-    assert_eq!(ended.status.code(), Some(0), "{ended:?}");
+async fn clusters_stop_one_by_one_and_leave_no_process_and_no_port() {
+    let site = Site::from_files([
+        ("/slow.txt", b"slow and whole".to_vec()),
+        ("/index.html", b"home".to_vec()),
+    ]);
+    let one = Cluster::start(&[site.argument()]).await;
+    let two = Cluster::start(&["--edges", "2"]).await;
+    check_independence(&one, &two).await;
+    two.kill_supervisor().await;
+    check_request_in_flight(one).await;
 }
 
-#[tokio::test]
-async fn children_stop_after_up_is_killed() {
-    Cluster::start(&["--edges", "2"]).await.kill_supervisor().await;
-}
-
-#[tokio::test]
-async fn shutdown_finishes_requests_in_flight() {
-    let site = Site::from_files([("/slow.txt", b"slow and whole".to_vec())]);
-    let cluster = Cluster::start(&[site.argument(), "--regions", "fra"]).await;
+/// After SIGTERM, requests in flight finish.
+async fn check_request_in_flight(cluster: Cluster) {
     let fault = serde_json::json!([{"path": "/slow.txt", "delay": "1s"}]);
     assert!(cluster.set_faults(fault).await.status.is_success());
     let mut client = Client::http1(&cluster.edge("fra").url).await.unwrap();
@@ -158,10 +158,8 @@ async fn stop_during_download(address: SocketAddr, node: &mut Process) -> TcpStr
     stream
 }
 
-#[tokio::test]
-async fn clusters_are_independent_and_one_folder_holds_one() {
-    let one = Cluster::start(&["--regions", "fra"]).await;
-    let two = Cluster::start(&["--regions", "fra"]).await;
+/// Clusters are independent and one folder holds one.
+async fn check_independence(one: &Cluster, two: &Cluster) {
     let (a, b) = (one.file().addresses(), two.file().addresses());
     assert!(a.iter().all(|address| !b.contains(address)), "{a:?} {b:?}");
 

@@ -6,9 +6,8 @@ use meridian_tests::init_cluster::InitCluster;
 use meridian_tests::process::Process;
 use toml::Table;
 
-#[tokio::test]
-async fn a_node_listens_on_the_family_of_its_address() {
-    let cluster = InitCluster::start().await;
+/// A node listens on the family of its address.
+pub(super) async fn check_listeners(cluster: &InitCluster) {
     let rows: [(&[&str], [&str; 4]); 4] = [
         (&["--address", "::1"], ["[::]:80", "[::]:443", "[::1]:1", "https://[::1]:1"]),
         (

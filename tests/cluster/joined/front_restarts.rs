@@ -11,12 +11,19 @@ use meridian_tests::process::{Process, Signal};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 #[tokio::test]
-async fn uses_its_last_edges_while_no_replica_answers() {
+async fn no_client_is_lost_without_the_control_plane() {
     let origin = ScriptedOrigin::start().await;
     origin.script_default(ok("page"));
     let mut cluster = InitCluster::start().await;
     cluster.add("front", "fra").await;
     cluster.put_site(&origin.url(), "").await;
+    check_drain_timeout(&cluster);
+    check_saved_edges(&mut cluster).await;
+    check_holder(&mut cluster).await;
+}
+
+/// The front door uses its last edges while no replica answers.
+async fn check_saved_edges(cluster: &mut InitCluster) {
     let file = cluster.node("front-1").dir.join("state/edges.json");
     eventually("the edge is saved", WAIT_TIMEOUT, async || {
         fs::read_to_string(&file).ok().filter(|saved| saved.contains(r#""healthy""#))
@@ -31,16 +38,9 @@ async fn uses_its_last_edges_while_no_replica_answers() {
     assert!(front.get_admin("/v1/status").await.text().contains("control_unreachable"));
 }
 
-#[tokio::test]
-async fn leaves_clients_with_the_holder_until_an_edge_runs() {
-    let origin = ScriptedOrigin::start().await;
-    origin.script_default(ok("page"));
-    let mut cluster = InitCluster::start().await;
-    cluster.add("front", "fra").await;
-    cluster.put_site(&origin.url(), "").await;
-    let file = cluster.node("front-1").dir.join("state/edges.json");
-    eventually("the edge is saved", WAIT_TIMEOUT, async || file.exists().then_some(())).await;
-    for name in ["control-1", "front-1", "fra-1"] {
+/// The front door leaves clients with the holder until an edge runs.
+async fn check_holder(cluster: &mut InitCluster) {
+    for name in ["front-1", "fra-1"] {
         cluster.node_mut(name).stop(Signal::KILL).await;
     }
     let socket = cluster.home().join("holder");
@@ -60,10 +60,8 @@ async fn leaves_clients_with_the_holder_until_an_edge_runs() {
     assert_eq!(reply.text(), "page");
 }
 
-#[tokio::test]
-async fn gives_requests_as_long_to_finish_as_an_edge() {
-    let mut cluster = InitCluster::start().await;
-    cluster.add("front", "fra").await;
+/// The front door gives requests as long to finish as an edge.
+fn check_drain_timeout(cluster: &InitCluster) {
     let text = fs::read_to_string(cluster.node("front-1").config()).unwrap();
     let front: Front = toml::from_str(&text).unwrap();
     assert_eq!(front.limits.drain_timeout, Accept::default().drain_timeout);

@@ -52,14 +52,20 @@ async fn a_drained_shield_leaves_its_pages_to_its_region() {
 }
 
 #[tokio::test]
-async fn a_removal_waits_until_the_cache_has_moved() {
+async fn a_removal_waits_for_the_cache_unless_it_is_forced() {
     let mut cluster = InitCluster::start().await;
+    check_waiting_removal(&mut cluster).await;
+    check_forced_removal(&mut cluster).await;
+}
+
+/// A removal waits until the cache has moved.
+async fn check_waiting_removal(cluster: &mut InitCluster) {
     cluster.add("edge", "fra").await;
-    start_outage(&cluster, "fra-1").await;
+    start_outage(cluster, "fra-1").await;
     cluster.run_json(&["node", "remove", "fra-1"]).await;
     cluster.node_mut("fra-1").stop(Signal::KILL).await;
-    wait_for_text(&cluster, "fra-2", "/metrics", "edge_peers 1").await;
-    assert_pages(&cluster, "fra-2").await;
+    wait_for_text(cluster, "fra-2", "/metrics", "edge_peers 1").await;
+    assert_pages(cluster, "fra-2").await;
 }
 
 #[tokio::test]
@@ -123,13 +129,12 @@ async fn a_removal_says_why_the_cache_cannot_move() {
     }
 }
 
-#[tokio::test]
-async fn a_forced_removal_does_not_wait_and_the_last_drain_warns() {
-    let mut cluster = InitCluster::start().await;
-    cluster.add("edge", "fra").await;
-    let removed = cluster.run(&["node", "remove", "fra-1", "--force"]).await;
+/// A forced removal does not wait and the last drain warns.
+async fn check_forced_removal(cluster: &mut InitCluster) {
+    let last = cluster.add("edge", "fra").await;
+    let removed = cluster.run(&["node", "remove", "fra-2", "--force"]).await;
     assert!(removed.status.success() && !removed.stderr.contains("waiting"), "{removed:?}");
-    let drained = cluster.run(&["node", "drain", "fra-2"]).await;
+    let drained = cluster.run(&["node", "drain", &last]).await;
     assert!(drained.status.success() && drained.stderr.contains("no active edge"), "{drained:?}");
 }
 
@@ -212,9 +217,15 @@ async fn an_upgrade_with_a_failed_disk_is_refused_before_the_edge_notices_the_ou
 }
 
 #[tokio::test]
-async fn a_put_that_every_edge_rejects_is_not_saved() {
-    let cluster = InitCluster::start().await;
+async fn a_rejected_site_takes_no_page_away() {
+    let mut cluster = InitCluster::start().await;
     start_outage(&cluster, "fra-1").await;
+    check_rejected_put(&cluster).await;
+    check_edge_without_site(&mut cluster).await;
+}
+
+/// A put that every edge rejects is not saved.
+async fn check_rejected_put(cluster: &InitCluster) {
     let before = cluster.run_json(&["config", "get", "site/shop"]).await;
     let file = cluster.home().join("rejected.toml");
     fs::write(&file, "hosts = ['new.example']\norigin = 'http://[::1]:9'").unwrap();
@@ -223,18 +234,16 @@ async fn a_put_that_every_edge_rejects_is_not_saved() {
     assert_eq!(cluster.run_json(&["config", "get", "site/shop"]).await, before);
 }
 
-#[tokio::test]
-async fn a_front_door_avoids_a_new_edge_that_lacks_a_rejected_site() {
-    let mut cluster = InitCluster::start().await;
-    start_outage(&cluster, "fra-1").await;
+/// A front door avoids a new edge that lacks a rejected site.
+async fn check_edge_without_site(cluster: &mut InitCluster) {
     // Outside `origin_networks`.
     let site = r#"{"hosts": ["shop.example"], "origin": "http://[::1]:9"}"#;
     cluster.run_json(&["config", "put", "site/shop", site, "--force"]).await;
     cluster.add("edge", "fra").await;
-    wait_for_text(&cluster, "fra-2", "/v1/status", "site_rejected").await;
+    wait_for_text(cluster, "fra-2", "/v1/status", "site_rejected").await;
     cluster.add("front", "fra").await;
     assert_eq!(cluster.node("fra-2").get("/0").await.status, 421);
-    assert_pages(&cluster, "front-1").await;
+    assert_pages(cluster, "front-1").await;
     for page in 0..12 {
         let url = format!("{}/{page}", cluster.node("front-1").url);
         let reply =

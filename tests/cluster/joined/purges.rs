@@ -10,6 +10,7 @@ use meridian_tests::control::Control;
 use meridian_tests::init_cluster::{InitCluster, InitNode};
 use meridian_tests::origin::{ReceivedRequest, Script, ScriptedOrigin, ok, status};
 use meridian_tests::process::Signal;
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
@@ -306,11 +307,13 @@ async fn cache_api_entries_do_not_evict_another_site() {
         hits
     };
     assert_eq!([count_hits().await, count_hits().await], [0, 50]);
+    // Either size is more than the whole cache.
+    let megabytes = choose_size(12, 30);
     let mut cached = 0;
-    for n in 0..30 {
+    for n in 0..megabytes {
         cached += usize::from(get(edge, "app", &format!("/{n}")).await.text() == "cached");
     }
-    assert_eq!([count_hits().await, cached], [50, 30]);
+    assert_eq!([count_hits().await, cached], [50, megabytes]);
 }
 
 #[tokio::test]

@@ -156,70 +156,57 @@ async fn a_restore_in_an_outage_loses_only_purged_pages() {
 }
 
 #[tokio::test]
-async fn a_front_door_that_the_backup_lacks_is_reported_until_it_is_removed() {
-    check_unlisted_node("front", "front-2", Signal::KILL).await;
-}
-
-#[tokio::test]
-async fn an_edge_that_the_backup_lacks_is_reported_until_it_is_removed() {
-    check_unlisted_node("edge", "fra-2", Signal::TERM).await;
-}
-
-async fn check_unlisted_node(role: &str, name: &str, signal: Signal) {
+async fn nodes_that_the_backup_lacks_are_reported_until_they_are_removed() {
     let mut cluster = InitCluster::start().await;
     cluster.add("front", "fra").await;
     let backup = cluster.home().join("backup.json");
     cluster.run_json(&["backup", backup.to_str().unwrap()]).await;
     let key = cluster.home().join("key");
     write_key(&key, &cluster.node("control-1").read_secret("encryption-key"));
-    cluster.add(role, "fra").await;
+    cluster.add("edge", "fra").await;
+    cluster.add("front", "fra").await;
 
     let replica = cluster.node_mut("control-1");
     lose_replica(replica).await;
     assert!(restore(replica, &backup, &key, &[]).await.status.success());
     replica.start().await;
-    let problem = format!("control-1 {role}_not_joined {name}");
-    let unlisted = [problem.as_str()];
+    let unlisted = ["control-1 edge_not_joined fra-2", "control-1 front_not_joined front-2"];
     wait_for_problems(&cluster, &unlisted).await;
-    cluster.node_mut(name).stop(signal).await;
+    cluster.node_mut("fra-2").stop(Signal::TERM).await;
+    cluster.node_mut("front-2").stop(Signal::KILL).await;
     wait_for_problems(&cluster, &unlisted).await;
-    assert_ne!(cluster.add(role, "fra").await, name);
-    cluster.run_json(&["node", "remove", name]).await;
-    wait_for_problems(&cluster, &[]).await;
+    for (role, name, left) in [("edge", "fra-2", &unlisted[1..]), ("front", "front-2", &[])] {
+        assert_ne!(cluster.add(role, "fra").await, name);
+        cluster.run_json(&["node", "remove", name]).await;
+        wait_for_problems(&cluster, left).await;
+    }
 }
 
 #[tokio::test]
-async fn a_backup_of_0_3_0_becomes_a_new_cluster() {
-    let restored = restore_released_backup("00dd6080", &["--origin-networks", "127.0.0.0/8"]).await;
+async fn backups_of_released_versions_are_restored() {
+    let mut cluster = InitCluster::start().await;
+    // A backup of 0.3.0 becomes a new cluster.
+    let flags = ["--origin-networks", "127.0.0.0/8"];
+    let restored = restore_released_backup(&mut cluster, "00dd6080", &flags).await;
     assert!(restored.stderr.contains("new cluster"), "{restored:?}");
-}
-
-#[tokio::test]
-async fn a_backup_of_0_4_0_restores_its_cluster() {
-    let restored = restore_released_backup("68695bb8", &[]).await;
-    assert!(!restored.stderr.contains("new cluster"), "{restored:?}");
-}
-
-#[tokio::test]
-async fn a_backup_of_0_7_0_restores_its_cluster() {
-    let restored = restore_released_backup("a0efdb4d", &[]).await;
-    assert!(!restored.stderr.contains("new cluster"), "{restored:?}");
-}
-
-#[tokio::test]
-async fn a_backup_of_0_8_0_restores_its_cluster() {
-    let restored = restore_released_backup("c5e5e84d", &[]).await;
-    assert!(!restored.stderr.contains("new cluster"), "{restored:?}");
+    for (version, commit) in [("0.4.0", "68695bb8"), ("0.7.0", "a0efdb4d"), ("0.8.0", "c5e5e84d")] {
+        let restored = restore_released_backup(&mut cluster, commit, &[]).await;
+        assert!(!restored.stderr.contains("new cluster"), "{version}: {restored:?}");
+    }
 }
 
 /// Checks that the recorded site, its secret and the drain return. Returns the output of `init`.
-async fn restore_released_backup(commit: &str, flags: &[&str]) -> ProcessOutput {
+async fn restore_released_backup(
+    cluster: &mut InitCluster,
+    commit: &str,
+    flags: &[&str],
+) -> ProcessOutput {
     let backup =
         Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("released/{commit}/backup.json"));
-    let mut cluster = InitCluster::start().await;
     let key = cluster.home().join("key");
     write_key(&key, "the-encryption-key-of-the-recorded-backup");
-    cluster.node_mut("fra-1").stop(Signal::TERM).await;
+    let old_edge = cluster.nodes.last_mut().unwrap();
+    old_edge.stop(Signal::TERM).await;
     let replica = cluster.node_mut("control-1");
     lose_replica(replica).await;
     let restored = restore(replica, &backup, &key, flags).await;

@@ -74,12 +74,18 @@ async fn assert_round_trips(cluster: &InitCluster, origin: &ScriptedOrigin) {
 }
 
 #[tokio::test]
-async fn site_put_accepts_encrypted_secrets_from_site_get() {
+async fn edits_keep_the_encrypted_secrets_of_a_site() {
     let origin = start_origin().await;
     let cluster = InitCluster::start().await;
+    check_encrypted_secrets(&cluster, &origin).await;
+    check_function_secrets(&cluster, &origin).await;
+}
+
+/// `site put` accepts encrypted secrets from `site get`.
+async fn check_encrypted_secrets(cluster: &InitCluster, origin: &ScriptedOrigin) {
     cluster.put_site(&origin.url(), RULES).await;
-    assert!(!get_site(&cluster, &[]).await.contains("redacted"));
-    assert_round_trips(&cluster, &origin).await;
+    assert!(!get_site(cluster, &[]).await.contains("redacted"));
+    assert_round_trips(cluster, origin).await;
 }
 
 #[tokio::test]
@@ -108,10 +114,8 @@ async fn site_put_accepts_placeholders_from_site_get() {
     assert_round_trips(&cluster, &origin).await;
 }
 
-#[tokio::test]
-async fn a_site_with_only_origin_gets_a_function_and_keeps_its_secrets() {
-    let origin = start_origin().await;
-    let cluster = InitCluster::start().await;
+/// A site with only `origin` gets a function and keeps its secrets.
+async fn check_function_secrets(cluster: &InitCluster, origin: &ScriptedOrigin) {
     let site = json!({"hosts": ["shop.example"], "origin": origin.url()}).to_string();
     cluster.run_json(&["config", "put", "site/shop", &site]).await;
     let file = cluster.home().join("function.js");
@@ -122,8 +126,8 @@ async fn a_site_with_only_origin_gets_a_function_and_keeps_its_secrets() {
     assert!(ended.stderr.contains("there is no site blog"), "{ended:?}");
 
     cluster.run_json(&["config", "set", "site/shop", "function.secrets.KEY=hidden"]).await;
-    let text = format!("default_ttl = '7m'\n{}", get_site(&cluster, &[]).await);
-    let ended = put_site(&cluster, "shop.toml", &text).await;
+    let text = format!("default_ttl = '7m'\n{}", get_site(cluster, &[]).await);
+    let ended = put_site(cluster, "shop.toml", &text).await;
     assert!(ended.status.success(), "{ended:?}");
     assert_eq!(cluster.node("fra-1").get("/").await.text(), "hidden");
 }

@@ -56,9 +56,8 @@ async fn all_edges_use_an_invited_shield_without_an_edit() {
     assert!(reply.status == 200 && !format!("{:?}", reply.headers).contains("iad-1"), "{reply:?}");
 }
 
-#[tokio::test]
-async fn only_an_edge_that_others_reach_becomes_a_shield() {
-    let cluster = InitCluster::start().await;
+/// Only an edge that others reach becomes a shield.
+pub(super) async fn check_refused_shields(cluster: &InitCluster) {
     let refused = cluster.run(&["invite", "front", "--region", "iad", "--shield"]).await;
     assert!(refused.stderr.contains("only an edge can be a shield"), "{refused:?}");
 

@@ -6,9 +6,8 @@ use meridian_tests::init_cluster::InitCluster;
 use meridian_tests::process::{Process, Signal};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
-#[tokio::test]
-async fn it_waits_for_the_replicas_and_an_edge() {
-    let mut cluster = InitCluster::start().await;
+/// The job waits for the replicas and an edge.
+pub(super) async fn check_early_job(cluster: &mut InitCluster) {
     for name in ["fra-1", "control-1"] {
         cluster.node_mut(name).stop(Signal::KILL).await;
     }

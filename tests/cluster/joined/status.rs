@@ -45,10 +45,12 @@ async fn check_directory(cluster: &InitCluster) -> Report {
     Report::parse(&cluster.run(&["status", "--check", "--json"]).await)
 }
 
-/// Waits until these are all problems.
+/// Waits until these are all problems, in alphabetical order.
 pub(super) async fn wait_for_problems(cluster: &InitCluster, want: &[&str]) {
     eventually(format!("the problems are {want:?}"), WAIT_TIMEOUT, async || {
-        (check_directory(cluster).await.problems == want).then_some(())
+        let mut problems = check_directory(cluster).await.problems;
+        problems.sort();
+        (problems == want).then_some(())
     })
     .await;
 }
@@ -143,33 +145,45 @@ async fn a_front_door_reports_a_public_url_that_it_cannot_use() {
         edge.edit_config(&format!("public_url = '{url}'"));
         edge.start().await;
         eventually(format!("{url} gives {status} and {problems:?}"), WAIT_TIMEOUT, async || {
-            let has_status = cluster.node("front-1").get("/").await.status == status;
-            (has_status && check_directory(&cluster).await.problems == problems).then_some(())
+            let front = cluster.node("front-1");
+            let has_status = front.get("/").await.status == status;
+            // Asking the front door is much cheaper than running the command.
+            let is_reachable =
+                !front.get_admin("/v1/status").await.text().contains("edge_unreachable");
+            let has_noticed = has_status && is_reachable == problems.is_empty();
+            (has_noticed && check_directory(&cluster).await.problems == problems).then_some(())
         })
         .await;
     }
 }
 
 #[tokio::test]
-async fn an_edge_refuses_and_reports_a_front_door_with_another_secret() {
+async fn the_node_secret_rotates_and_a_wrong_one_is_reported() {
     let origin = ScriptedOrigin::start().await;
     origin.script_default(ok("page"));
     let mut cluster = InitCluster::start().await;
     cluster.add("front", "fra").await;
     cluster.put_site(&origin.url(), "").await;
+    check_secret_rotation(&cluster).await;
+    check_other_secret(&mut cluster, &origin).await;
+}
+
+/// An edge refuses and reports a front door with another secret.
+async fn check_other_secret(cluster: &mut InitCluster, origin: &ScriptedOrigin) {
+    let earlier_requests = origin.count("/");
     let secret = "another-secret-of-the-nodes";
     let edge = cluster.node("fra-1");
     let claim = [("meridian-secret", secret), ("x-forwarded-for", "192.0.2.7")];
     assert_eq!(Client::get_with(&edge.url, &claim).await.status, 503);
     assert!(!edge.get_admin("/v1/status").await.text().contains("front_refused"));
 
-    load_node_secret(&cluster, "front-1", secret).await;
+    load_node_secret(cluster, "front-1", secret).await;
     assert_eq!(cluster.node("front-1").get("/").await.status, 503);
-    assert!(origin.requests("/").is_empty());
-    wait_for_problems(&cluster, &["fra-1 front_refused"]).await;
+    assert_eq!(origin.count("/"), earlier_requests);
+    wait_for_problems(cluster, &["fra-1 front_refused"]).await;
 
     let distant = cluster.add("edge", "iad").await;
-    load_node_secret(&cluster, &distant, secret).await;
+    load_node_secret(cluster, &distant, secret).await;
     eventually("the front door fails over to the new edge", WAIT_TIMEOUT, async || {
         (cluster.node("front-1").get("/").await.status == 200).then_some(())
     })
@@ -183,27 +197,22 @@ async fn load_node_secret(cluster: &InitCluster, name: &str, text: &str) {
     assert!(reloaded.status.success() && !reloaded.stdout.contains("restart"), "{reloaded:?}");
 }
 
-#[tokio::test]
-async fn the_node_secret_rotates_without_a_problem() {
-    let origin = ScriptedOrigin::start().await;
-    origin.script_default(ok("page"));
-    let mut cluster = InitCluster::start().await;
-    cluster.add("front", "fra").await;
-    cluster.put_site(&origin.url(), "").await;
+/// The node secret rotates without a problem.
+async fn check_secret_rotation(cluster: &InitCluster) {
     let edge = cluster.node("fra-1");
     for order in [["front-1", "fra-1"], ["fra-1", "front-1"]] {
         let old = edge.read_secret("node-secret");
         let new = format!("{old}-next");
         for text in [format!("{old}\n{new}\n"), format!("{new}\r\n\r\n{old}"), new] {
             for name in order {
-                load_node_secret(&cluster, name, &text).await;
+                load_node_secret(cluster, name, &text).await;
                 assert_eq!(cluster.node("front-1").get("/").await.status, 200, "{name}: {text}");
             }
         }
         let claim = [("meridian-secret", old.as_str()), ("x-forwarded-for", "192.0.2.7")];
         assert_eq!(Client::get_with(&edge.url, &claim).await.status, 503);
     }
-    wait_for_problems(&cluster, &[]).await;
+    wait_for_problems(cluster, &[]).await;
 }
 
 #[tokio::test]
@@ -215,7 +224,12 @@ async fn reports_two_edges_with_one_name() {
     copy.edit_config("name = 'fra-1'\ndisk.folder = 'other-disk'");
     copy.spawn().await;
     eventually("the conflict is reported", WAIT_TIMEOUT, async || {
-        check_directory(&cluster).await.has("fra-1 name_conflict").then_some(())
+        // Asking the edges is much cheaper than running the command.
+        let mut has_noticed = false;
+        for edge in ["fra-1", "fra-2"].map(|name| cluster.node(name)) {
+            has_noticed |= edge.get_admin("/v1/status").await.text().contains("name_conflict");
+        }
+        (has_noticed && check_directory(&cluster).await.has("fra-1 name_conflict")).then_some(())
     })
     .await;
 }

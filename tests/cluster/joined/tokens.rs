@@ -258,9 +258,8 @@ async fn only_commands_that_read_look_for_a_cluster_elsewhere() {
     assert!(edge.server.all_requests().is_empty());
 }
 
-#[tokio::test]
-async fn an_edge_joins_with_the_rotated_edge_token() {
-    let mut cluster = InitCluster::start().await;
+/// An edge joins with the rotated edge token.
+pub(super) async fn check_rotated_edge_token(cluster: &mut InitCluster) {
     let replica = cluster.node("control-1");
     let token = "next-0123456789abcdef";
     fs::write(replica.dir.join("secrets/next-token"), token).unwrap();

@@ -1,4 +1,4 @@
-//! A hundred clients send the same order with one key through three edges, while the origin loses
+//! Many clients send the same order with one key through three edges, while the origin loses
 //! its replies: only one order is created.
 
 use std::time::Duration;
@@ -9,6 +9,7 @@ use meridian_config::edge::Edge;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::process::Process;
+use meridian_tests::size::choose_size;
 use meridian_tests::tokens::locate_generated_token;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled, timer};
 use serde_json::{Value, json};
@@ -16,12 +17,16 @@ use tempfile::TempDir;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-const CLIENTS: usize = 100;
 const EDGES: usize = 3;
 /// Time limit for all clients; breakers open and close meanwhile.
 const ALL_PATIENCE: Duration = Duration::from_secs(90);
 /// Pause between two attempts of a client.
-const PACE: Duration = Duration::from_millis(50);
+const PACE: Duration = Duration::from_millis(200);
+
+/// There are more clients than lost replies.
+fn count_clients() -> usize {
+    choose_size(24, 100)
+}
 
 /// An origin with an order book, and its addresses.
 struct Shop {
@@ -101,7 +106,7 @@ async fn order(url: String, key: Option<&'static str>) -> Vec<Reply> {
 /// Sends all orders concurrently, spread over the edges.
 async fn all_order(edges: &[EdgeProcess], key: Option<&'static str>) -> Vec<Vec<Reply>> {
     let mut clients = JoinSet::new();
-    for (_, edge) in (0..CLIENTS).zip(edges.iter().cycle()) {
+    for (_, edge) in (0..count_clients()).zip(edges.iter().cycle()) {
         clients.spawn(order(edge.url().to_owned(), key));
     }
     clients.join_all().await
@@ -117,7 +122,7 @@ async fn edges(shop: &Shop) -> Vec<EdgeProcess> {
 }
 
 #[tokio::test]
-async fn a_hundred_orders_with_one_key_create_one_order() {
+async fn many_orders_with_one_key_create_one_order() {
     for (duplicates, sees_conflicts) in [("wait", false), ("refuse", true)] {
         let shop = Shop::open(duplicates).await;
         let edges = edges(&shop).await;
@@ -129,7 +134,7 @@ async fn a_hundred_orders_with_one_key_create_one_order() {
 
         assert_eq!(shop.orders().await, 1, "{duplicates}");
         let last: Vec<&Reply> = all.iter().filter_map(|replies| replies.last()).collect();
-        assert_eq!(last.len(), CLIENTS);
+        assert_eq!(last.len(), count_clients());
         assert!(last.iter().all(|reply| reply.status == 201), "{duplicates}: {last:?}");
         let mut ids: Vec<_> = last.iter().map(|reply| reply.json()["id"].to_string()).collect();
         ids.dedup();
@@ -160,7 +165,7 @@ async fn without_a_key_lost_replies_duplicate_orders() {
     shop.faults(json!([lossy])).await;
     let all = all_order(&edges, None).await;
     assert!(all.iter().all(|replies| replies.last().is_some_and(|reply| reply.status == 201)));
-    assert_eq!(shop.orders().await, CLIENTS as u64 + lost);
+    assert_eq!(shop.orders().await, count_clients() as u64 + lost);
     for edge in &edges {
         assert_eq!(edge.metric("edge_upstream_retries_total").await, 0.0);
     }

@@ -6,13 +6,13 @@ use meridian_tests::client::{Client, Reply, metric};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::process::Process;
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{eventually, scaled};
 use tokio::task::JoinSet;
 
 /// Longer than any deadline of an edge: requests that take longer are hanging.
 const DEADLINE: Duration = Duration::from_secs(40);
 const STORED: usize = 20;
-const UNSTORED: usize = 300;
 
 async fn all(url: &str, paths: impl Iterator<Item = String>) -> Vec<Reply> {
     let mut asking = JoinSet::new();
@@ -32,7 +32,7 @@ fn stored() -> impl Iterator<Item = String> {
 }
 
 fn unstored() -> impl Iterator<Item = String> {
-    (0..UNSTORED).map(|n| format!("/unstored/{n}"))
+    (0..choose_size(60, 300)).map(|n| format!("/unstored/{n}"))
 }
 
 #[tokio::test]
@@ -42,9 +42,11 @@ async fn a_hanging_origin_does_not_affect_stored_paths() {
         let kept = ok("kept").header("cache-control", "max-age=0").header("etag", "\"1\"");
         origin.script(&path, kept);
     }
-    let settings = "total_timeout = \"15s\"\nmax_requests = 256\n";
+    // There are fewer places than unstored paths.
+    let places = choose_size(48, 256);
+    let settings = format!("total_timeout = \"15s\"\nmax_requests = {places}\n");
     let cluster =
-        Cluster::with_origin_settings(settings, &[&origin.url(), "--regions", "fra"]).await;
+        Cluster::with_origin_settings(&settings, &[&origin.url(), "--regions", "fra"]).await;
     let edge = cluster.edge("fra");
     let warm = all(&edge.url, stored()).await;
     assert!(warm.iter().all(|reply| reply.status == 200));
@@ -58,7 +60,7 @@ async fn a_hanging_origin_does_not_affect_stored_paths() {
     assert!(kept.iter().all(|reply| reply.status == 200 && reply.text() == "kept"), "{kept:?}");
     assert!(lost.iter().all(|reply| [503, 504].contains(&reply.status.as_u16())), "{lost:?}");
     let seen = unstored().map(|path| origin.count(&path)).sum::<usize>();
-    assert!(seen <= 256, "places are bounded: {seen}");
+    assert!(seen <= places, "places are bounded: {seen}");
 
     // The breaker has opened, so failures are immediate and need no network.
     let reported =
