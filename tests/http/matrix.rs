@@ -1,8 +1,9 @@
 //! A request means the same over every HTTP version and through every hop.
 //!
-//! Each row of one table runs in every [cell](list_cells): client protocol, route and origin protocol. What the
-//! origin receives and what the client gets must equal what the row expects, and so be equal in all
-//! cells. [`compare`] has the justified differences. `MERIDIAN_FUZZ_SEED` repeats generated rows.
+//! A cell is a client protocol, a route and an origin protocol. Each row of one table runs in a
+//! [sample](list_cells) of the cells, and at full size in all. What the origin receives and what the
+//! client gets must equal what the row expects, and so be equal in all cells. [`compare`] has the
+//! justified differences. `MERIDIAN_FUZZ_SEED` repeats generated rows.
 //!
 //! - [`rows`] and [`default_rules`] the table; [`generated`] random rows; [`exchange`] what a row consists of
 //! - [`nodes`] the routes; [`origin`] the origin; [`client`] the clients
@@ -45,6 +46,20 @@ use crate::matrix::origin::{Origin, OriginProtocol, Scripts};
 /// A cell gives up after this many timeouts, so that a dead route does not cost one for each row.
 const MAX_TIMEOUTS: usize = 4;
 
+#[test]
+fn the_sample_covers_all_protocols_and_routes() {
+    let origins = [OriginProtocol::Http1, OriginProtocol::H2c];
+    let samples = Vec::from_iter((0..8).map(|row| list_cells(&origins, row)));
+    for cell in list_all_cells(&origins) {
+        assert!(samples.iter().any(|sample| sample.contains(&cell)), "{cell:?}");
+        for sample in &samples {
+            assert!(sample.iter().any(|one| one.client == cell.client), "{sample:?}");
+            assert!(sample.iter().any(|one| one.route == cell.route), "{sample:?}");
+            assert!(sample.iter().any(|one| one.origin == cell.origin), "{sample:?}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn every_exchange_is_the_same_in_all_cells() {
     let seed = std::env::var("MERIDIAN_FUZZ_SEED");
@@ -64,10 +79,10 @@ async fn lost_headers_are_caught() {
         "[[rule]]\nname = 'broken'\nrequest_remove = ['x-a']",
         "[[rule]]\nname = 'broken'\nrequest_remove = ['x-a']\nresponse_remove = ['x-b']",
     ];
-    let differences =
-        run_matrix(&[OriginProtocol::Http1], broken, vec![rows::repeat_headers()]).await;
+    let origins = [OriginProtocol::Http1];
+    let differences = run_matrix(&origins, broken, vec![rows::repeat_headers()]).await;
     let report = format_report(&differences);
-    assert_eq!(differences.len(), ROUTES.len() * PROTOCOLS.len(), "{report}");
+    assert_eq!(differences.len(), list_cells(&origins, 0).len(), "{report}");
     let lost = ["- origin header x-a: 2 | 1, 3 | 2", "- client header x-b: 2 | 1"];
     for difference in &differences {
         let count = if difference.cell.route.has_shield() { 2 } else { 1 };
@@ -75,20 +90,36 @@ async fn lost_headers_are_caught() {
     }
 }
 
-/// Every combination. But on a route through a peer, no node sees both the client's protocol and
-/// the origin's, so the client protocols take turns at the origins. That is also true behind a front
-/// door, where only the full size has every combination.
-fn list_cells(origins: &[OriginProtocol]) -> Vec<Cell> {
+fn list_all_cells(origins: &[OriginProtocol]) -> Vec<Cell> {
     let mut cells = Vec::new();
-    for (route_index, route) in ROUTES.into_iter().enumerate() {
-        let takes_turns = route.has_peer() || choose_size(route.has_front_door(), false);
-        let count = if takes_turns { 1 } else { origins.len() };
-        for (client_index, client) in PROTOCOLS.into_iter().enumerate() {
-            let turns = origins.iter().cycle().skip(route_index + client_index).take(count);
-            cells.extend(turns.map(|&origin| Cell { client, route, origin }));
+    for route in ROUTES {
+        for client in PROTOCOLS {
+            cells.extend(origins.iter().map(|&origin| Cell { client, route, origin }));
         }
     }
     cells
+}
+
+/// The cells in which the row with this index runs. The full size has all of them.
+///
+/// In the sample, every client protocol connects to an edge, and every second one also to a front
+/// door. Routes and origins take turns, so a row meets them all, and eight consecutive rows
+/// meet every cell.
+fn list_cells(origins: &[OriginProtocol], row: usize) -> Vec<Cell> {
+    let (fronts, edges): (Vec<Route>, Vec<Route>) =
+        ROUTES.into_iter().partition(|route| route.has_front_door());
+    let mut sample = Vec::new();
+    for (turn, client) in (row..).zip(PROTOCOLS) {
+        let select_cell = |routes: &[Route], turn: usize| {
+            let origin = origins[turn / routes.len() % origins.len()];
+            Cell { client, route: routes[turn % routes.len()], origin }
+        };
+        sample.push(select_cell(&edges, turn));
+        if turn.is_multiple_of(2) {
+            sample.push(select_cell(&fronts, turn / 2));
+        }
+    }
+    choose_size(sample, list_all_cells(origins))
 }
 
 /// Runs all cells at once. See [`Nodes::start`] for `extra_rules`.
@@ -111,11 +142,14 @@ async fn run_matrix(
             .iter_mut()
             .for_each(|header| header.1 = header.1.replace("$MARK", &mark));
     }
-    let (rows, mut cells) = (Arc::new(rows), JoinSet::new());
-    for (number, cell) in list_cells(origins).into_iter().enumerate() {
+    let (rows, mut cells) = (Vec::from_iter(rows.into_iter().map(Arc::new)), JoinSet::new());
+    for (number, cell) in list_all_cells(origins).into_iter().enumerate() {
+        let own =
+            rows.iter().enumerate().filter(|(row, _)| list_cells(origins, *row).contains(&cell));
+        let own = own.map(|(_, row)| Arc::clone(row)).collect();
         let (_, nodes, _) = running.iter().find(|(origin, ..)| *origin == cell.origin).unwrap();
         let client = Client::new(cell.client, nodes.find_url(cell.route, cell.client.has_tls()));
-        cells.spawn(run_cell(cell, number, client, Arc::clone(&rows), scripts.clone()));
+        cells.spawn(run_cell(cell, number, client, own, scripts.clone()));
     }
     let differences: Vec<_> = cells.join_all().await.into_iter().flatten().collect();
     for (_, nodes, _) in running.iter().filter(|_| differences.is_empty()) {
@@ -146,7 +180,7 @@ async fn run_cell(
     cell: Cell,
     number: usize,
     mut client: Client,
-    rows: Arc<Vec<Row>>,
+    rows: Vec<Arc<Row>>,
     scripts: Scripts,
 ) -> Vec<Difference> {
     let (mut differences, mut timeouts) = (Vec::new(), 0);

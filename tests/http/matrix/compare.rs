@@ -26,7 +26,7 @@ const IGNORED: [&str; 10] = [
     "age",
 ];
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Cell {
     pub(super) client: Protocol,
     pub(super) route: Route,

@@ -1,4 +1,4 @@
-//! In every cell, one node repeats the request for an asset as a guest, and users then get hits.
+//! In each cell, one node repeats the request for an asset as a guest, and users then get hits.
 
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
@@ -20,7 +20,7 @@ async fn an_asset_becomes_a_hit_for_users_in_all_cells() {
         let scripts = Scripts::default();
         let origin = Origin::start(protocol, &scripts).await;
         let nodes = Nodes::start(&origin, ["", ""]).await;
-        let cells = list_cells(&protocols).into_iter().filter(|cell| cell.origin == protocol);
+        let cells = list_cells(&protocols, 0).into_iter().filter(|cell| cell.origin == protocol);
         for (number, cell) in cells.enumerate() {
             let id = format!("id-{number:05}");
             let exchange = exchange.with_id(&id);
