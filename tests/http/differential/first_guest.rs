@@ -1,14 +1,14 @@
 //! Property A for assets that only clients with cookies request: one node fetches each as a guest,
 //! with the same request as a single edge.
 
+use meridian_tests::size::choose_size;
+
 use crate::differential::case::Case;
 use crate::differential::compare::Property;
 use crate::differential::report::{GUEST_OUTCOME, Report};
 use crate::differential::run::run_batch;
 use crate::differential::script::Round;
 use crate::differential::topology::TOPOLOGIES;
-
-const CASES_PER_TOPOLOGY: usize = 4;
 
 fn add_sessions(mut case: Case) -> Case {
     case.script.page = case.script.page.into_asset();
@@ -31,7 +31,7 @@ async fn a_cluster_is_the_first_guest_like_one_edge() {
     });
     let mut report = Report::new(seed);
     for topology in TOPOLOGIES.into_iter().filter(|topology| topology.has_parents()) {
-        let cases = generated.by_ref().take(CASES_PER_TOPOLOGY);
+        let cases = generated.by_ref().take(choose_size(1, 4));
         let cases = Vec::from_iter(cases.map(|case| add_sessions(Case { topology, ..case })));
         run_batch(&cases, &[Property::A], |_| {}, &mut report).await;
     }

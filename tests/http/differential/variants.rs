@@ -9,25 +9,30 @@ use crate::differential::run::run_batch;
 use crate::differential::topology::{SINGLE, Topology};
 
 const SEED: usize = 1;
-const CASES: usize = 10;
+/// A variant plays a few cases at a time, until it is caught.
+const BATCH_SIZE: usize = 3;
+const MAX_BATCHES: usize = 4;
 
 /// Asserts that `sabotage` causes differences of these kinds.
 async fn assert_caught(property: Property, sabotage: fn(&mut Case), kinds: &[&str]) {
     let topology = Topology { shields: usize::from(property == Property::A), ..SINGLE };
     let generated = (0..).map(|number| Case { topology, ..Case::generate(SEED, number) });
-    let suitable = generated.filter(|case| {
+    let mut suitable = generated.filter(|case| {
         let has_subject =
             if property == Property::C { case.change.is_some() } else { case.edit.is_some() };
         has_subject && !case.uses("/default")
     });
     let mut report = Report::new(SEED);
-    run_batch(&Vec::from_iter(suitable.take(CASES)), &[property], sabotage, &mut report).await;
-    for kind in kinds {
-        assert!(
-            report.list_kinds().iter().any(|one| one.starts_with(kind)),
-            "no {kind} in {report}"
-        );
+    let mut missing = kinds.to_vec();
+    for _ in 0..MAX_BATCHES {
+        let cases = Vec::from_iter(suitable.by_ref().take(BATCH_SIZE));
+        run_batch(&cases, &[property], sabotage, &mut report).await;
+        missing.retain(|kind| !report.list_kinds().iter().any(|one| one.starts_with(kind)));
+        if missing.is_empty() {
+            break;
+        }
     }
+    assert!(missing.is_empty(), "no {missing:?} in {report}");
 }
 
 #[tokio::test]
