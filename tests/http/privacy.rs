@@ -15,7 +15,8 @@
 //! 7. **Rehearsals** leave no mark in other responses.
 //!
 //! A refusal, a 5xx or a timeout is never a leak, so the speed of the machine does not matter.
-//! Instead, a run fails unless every feature and every outcome in [`report`] has occurred.
+//! Instead, a run fails unless the basic outcomes in [`report`] have occurred. The full size goes on
+//! until every feature and every outcome has.
 //!
 //! Many sites share a front door, an edge and the [`site::Tiers`] behind it: a shield, a peer in its
 //! region, or both. The edges then restart, and the cases of some sites go on against their disks.
@@ -31,7 +32,8 @@
 //! # Adding a feature
 //! 1. Add a variant to [`site::Action`] or [`site::Condition`], with its TOML. The compiler then
 //!    asks for its effect in [`effective`]. Take that from the manual, not from the edge's code.
-//! 2. Add a row to [`generate::features`]. From then on a run fails if no request met such a rule.
+//! 2. Add a row to [`generate::features`]. From then on a run at full size fails if no request met
+//!    such a rule.
 //! 3. If it needs new request headers or origin responses, extend [`generate`] and [`page`].
 //! 4. If it has an outcome of its own, add that to [`report`].
 
@@ -57,22 +59,22 @@ mod variants;
 mod world;
 
 use crate::privacy::report::Report;
-use crate::privacy::run::{Sabotage, create_report, read_setting, run_cases, run_until};
+use crate::privacy::run::{Sabotage, create_report, read_setting, replay_cases, run_until};
 
 /// Cases of a default run.
 const CASES: u64 = 400;
 
 #[tokio::test]
 async fn generated_cases_keep_all_properties() {
+    let mut report = create_report();
     if let Some(case) = read_setting("MERIDIAN_FUZZ_CASE") {
-        let mut report = create_report();
-        run_cases(case..case + 1, Sabotage::NONE, &mut report).await;
+        replay_cases(&[case], Sabotage::NONE, &mut report).await;
         assert!(!report.has_violations(), "{report}");
         return println!("{}", report.first_transcript);
     }
     let cases = read_setting("MERIDIAN_FUZZ_CASES").unwrap_or(CASES);
     let is_complete = |report: &Report| report.has_violations() || report.list_missing().is_empty();
-    let report = run_until(cases, Sabotage::NONE, is_complete).await;
+    run_until(cases, Sabotage::NONE, &mut report, is_complete).await;
     assert!(!report.has_violations(), "{report}");
     assert!(is_complete(&report), "never occurred: {:?}\n{report}", report.list_missing());
     println!("{report}");

@@ -20,3 +20,10 @@ pub(super) struct Step {
     /// The origin holds this part of its response to the first request back during the next step.
     pub(super) held_part: Option<HeldPart>,
 }
+
+impl Case {
+    /// Whether requests overlap, so that timing can change their outcome.
+    pub(super) fn has_races(&self) -> bool {
+        self.steps.iter().any(|step| step.requests.len() > 1 || step.held_part.is_some())
+    }
+}

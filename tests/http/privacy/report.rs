@@ -1,18 +1,34 @@
 //! What a run has found, and what it has covered.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use meridian_tests::size::choose_size;
+
+use crate::privacy::case::Case;
 use crate::privacy::generate::features::{RULES, SITE_RULES};
 use crate::privacy::history::{Exchange, History};
 use crate::privacy::oracle::verdict::{Property, Verdict, Violation};
 use crate::privacy::request::Entrance;
 use crate::privacy::site::Site;
 
-/// What must occur in a run, in addition to each kind of rule. Otherwise an edge that refuses
-/// everything, or stores nothing, would pass.
-const OUTCOMES: &[&str] = &[
+/// What must occur in every run. Otherwise an edge that refuses everything, or stores nothing,
+/// would pass.
+const BASIC_OUTCOMES: &[&str] = &[
     "shared response",
+    "personal page",
+    "withdrawn",
+    "page in an outage",
+    "public page on disk",
+    "hit at the edge",
+    "hit at the shield",
+    "hit at the owner",
+    "hit through the front door",
+    "hit through the function",
+];
+
+/// What must also occur at full size, in addition to each kind of rule.
+const OUTCOMES: &[&str] = &[
     "shared with image_types",
     "shared with Vary",
     "shared with a preset",
@@ -24,7 +40,6 @@ const OUTCOMES: &[&str] = &[
     "last-resort copy",
     "user's page for another, by the site",
     "user's page for another, by a rule",
-    "personal page",
     "personal page that claims to be public",
     "personal page with a rule's TTL",
     "personal 304",
@@ -48,9 +63,7 @@ const OUTCOMES: &[&str] = &[
     "passed the function's own check",
     "refused by the guard",
     "protected page with skipAccessRules",
-    "withdrawn",
     "withdrawn in an outage",
-    "page in an outage",
     "page in an outage after a login",
     "page in an outage after a refusal",
     "data in an outage",
@@ -58,7 +71,6 @@ const OUTCOMES: &[&str] = &[
     "miss with a failing If-Match",
     "rehearsal",
     "fallback page in a rehearsal",
-    "public page on disk",
     "status 206",
     "status 302",
     "status 304",
@@ -75,13 +87,8 @@ const OUTCOMES: &[&str] = &[
     "routed",
     "routed to a personal page",
     "address of the client",
-    "hit at the edge",
-    "hit at the shield",
-    "hit at the owner",
     "hit at the owner through the function",
     "hit at the shield through the owner",
-    "hit through the front door",
-    "hit through the function",
     "hit with a custom key",
     "hit in the Cache API",
     "hit over HTTP/2",
@@ -109,6 +116,7 @@ pub(super) struct Report {
     requests: usize,
     outcomes: BTreeMap<String, usize>,
     findings: BTreeMap<(Property, String), Finding>,
+    cases_with_races: BTreeSet<u64>,
     /// Of the first case, for a run of only that one.
     pub(super) first_transcript: String,
 }
@@ -130,12 +138,18 @@ impl Report {
         *self.outcomes.entry(outcome.into()).or_default() += 1;
     }
 
-    /// Cases must be added in the order of their numbers.
-    pub(super) fn add_case(&mut self, site: &Site, history: &History, verdict: Verdict) {
+    pub(super) fn add_case(
+        &mut self,
+        site: &Site,
+        case: &Case,
+        history: &History,
+        verdict: Verdict,
+    ) {
         if self.cases == 0 {
             self.first_transcript = format_transcript(site, history);
         }
         self.cases += 1;
+        self.cases_with_races.extend(case.has_races().then_some(case.number));
         self.requests += history.exchanges.len();
         for exchange in &history.exchanges {
             self.count(format!("status {}", exchange.response.status));
@@ -165,10 +179,25 @@ impl Report {
         self.findings.keys().any(|(found, kind)| *found == property && kind.contains(text))
     }
 
-    /// The features and outcomes that have not occurred.
+    /// Names the cases with this violation, for a broken variant to replay.
+    pub(super) fn format_cases(&self, property: Property, text: &str) -> String {
+        let findings = self
+            .findings
+            .iter()
+            .filter(|((found, kind), _)| *found == property && kind.contains(text));
+        let cases: BTreeSet<u64> =
+            findings.flat_map(|(_, one)| one.cases.iter().copied()).collect();
+        let (racing, steady): (Vec<u64>, Vec<u64>) =
+            cases.into_iter().partition(|case| self.cases_with_races.contains(case));
+        format!("seed {}, {property:?}: {text}: cases {steady:?}, with races {racing:?}", self.seed)
+    }
+
+    /// The features and outcomes that a run of this size requires, and that have not occurred.
     pub(super) fn list_missing(&self) -> Vec<String> {
         let rules = RULES.iter().chain(SITE_RULES).map(|feature| format!("rule {}", feature.name));
-        let wanted = rules.chain(OUTCOMES.iter().map(|outcome| (*outcome).to_owned()));
+        let others = rules.chain(OUTCOMES.iter().map(|outcome| (*outcome).to_owned()));
+        let basic = BASIC_OUTCOMES.iter().map(|outcome| (*outcome).to_owned());
+        let wanted = basic.chain(choose_size(Vec::new(), others.collect()));
         wanted.filter(|outcome| !self.outcomes.contains_key(outcome)).collect()
     }
 }

@@ -61,6 +61,18 @@ struct Scenario {
     cases: Vec<Case>,
 }
 
+impl Scenario {
+    /// Returns `None` if there are no cases.
+    fn new(site: Site, cases: Vec<Case>, sabotage: Sabotage) -> Option<Self> {
+        if cases.is_empty() {
+            return None;
+        }
+        let mut deployed = site.clone();
+        (sabotage.change_site)(&mut deployed);
+        Some(Self { site, deployed, cases })
+    }
+}
+
 /// What a set of nodes has left behind.
 struct Batch<'s> {
     scenarios: &'s [Scenario],
@@ -78,22 +90,40 @@ pub(super) fn create_report() -> Report {
     Report::new(read_setting("MERIDIAN_FUZZ_SEED").unwrap_or(1), lists_all)
 }
 
-/// Runs `cases` cases, and more until the report is complete.
+/// Runs `cases` of the relevant cases, and more until the report is complete.
 pub(super) async fn run_until(
     cases: u64,
     sabotage: Sabotage,
+    report: &mut Report,
     is_complete: impl Fn(&Report) -> bool,
-) -> Report {
-    let mut report = create_report();
-    run_cases(0..cases, sabotage, &mut report).await;
+) {
+    let seed = report.seed;
+    run_scenarios(&generate_scenarios(seed, 0..cases, sabotage), sabotage, report).await;
     let extra = cases.min(EXTRA_CASES);
     for start in (0..MAX_EXTRA_BATCHES).map(|batch| cases + batch * extra) {
-        if is_complete(&report) {
+        if is_complete(report) {
             break;
         }
-        run_cases(start..start + extra, sabotage, &mut report).await;
+        let scenarios = generate_scenarios(seed, start..start + extra, sabotage);
+        run_scenarios(&scenarios, sabotage, report).await;
     }
-    report
+}
+
+/// Runs the cases with these numbers, if they are relevant.
+pub(super) async fn replay_cases(numbers: &[u64], sabotage: Sabotage, report: &mut Report) {
+    let Some(&last) = numbers.iter().max() else { return };
+    let mut scenarios = Vec::new();
+    for number in (0..).take_while(|site| list_cases(*site).start <= last) {
+        let own = Vec::from_iter(list_cases(number).filter(|case| numbers.contains(case)));
+        if own.is_empty() {
+            continue;
+        }
+        let site = generate_site(report.seed, number, list_cases(number));
+        let cases = own.into_iter().map(|case| generate_case(report.seed, &site, case));
+        let cases = cases.filter(|case| (sabotage.is_relevant)(&site, case)).collect();
+        scenarios.extend(Scenario::new(site, cases, sabotage));
+    }
+    run_scenarios(&scenarios, sabotage, report).await;
 }
 
 /// The numbers of the cases of a site.
@@ -124,19 +154,13 @@ fn generate_scenarios(seed: u64, range: Range<u64>, sabotage: Sabotage) -> Vec<S
             }
             relevant += 1;
         }
-        if !cases.is_empty() {
-            let mut deployed = site.clone();
-            (sabotage.change_site)(&mut deployed);
-            scenarios.push(Scenario { site, deployed, cases });
-        }
+        scenarios.extend(Scenario::new(site, cases, sabotage));
     }
     assert!(relevant >= range.end, "only {relevant} cases are relevant");
     scenarios
 }
 
-/// Runs this range of the relevant cases. If all are relevant, it has their numbers.
-pub(super) async fn run_cases(cases: Range<u64>, sabotage: Sabotage, report: &mut Report) {
-    let scenarios = generate_scenarios(report.seed, cases, sabotage);
+async fn run_scenarios(scenarios: &[Scenario], sabotage: Sabotage, report: &mut Report) {
     let groups = scenarios.chunk_by(|one, next| one.deployed.tiers == next.deployed.tiers);
     let batches = stream::iter(groups.flat_map(|group| group.chunks(SITES_PER_EDGE)))
         .map(|batch| play_batch(batch, sabotage));
@@ -174,13 +198,13 @@ async fn play_batch(scenarios: &[Scenario], sabotage: Sabotage) -> Batch<'_> {
 fn judge_batch(batch: Batch<'_>, report: &mut Report) {
     batch.outcomes.into_iter().for_each(|outcome| report.count(outcome));
     for Scenario { site, cases, .. } in batch.scenarios {
-        for Case { number, .. } in cases {
+        for case @ Case { number, .. } in cases {
             let history =
                 batch.world.with_case(*number, |state| std::mem::take(&mut state.history));
             let mut verdict = judge(site, &history);
             let traces = batch.traces.get(number).map(Vec::as_slice).unwrap_or_default();
             disk::check(site, &history, traces, &mut verdict);
-            report.add_case(site, &history, verdict);
+            report.add_case(site, case, &history, verdict);
         }
     }
 }

@@ -1,4 +1,10 @@
 //! Broken variants: for each property, a wrong site or a faulty layer that the oracle must catch.
+//!
+//! Each variant replays a few cases that are known to catch it with the seed 1. If they do not, it
+//! searches, and prints the numbers that it has found (see them with `--nocapture`). Copy those
+//! without races into the variant.
+
+use meridian_tests::size::choose_size;
 
 use crate::privacy::case::Case;
 use crate::privacy::history::{Exchange, History};
@@ -7,18 +13,30 @@ use crate::privacy::page::{Kind, Protection};
 use crate::privacy::report::Report;
 use crate::privacy::request::{Entrance, Request};
 use crate::privacy::response::{Mark, Response};
-use crate::privacy::run::{Sabotage, run_until};
+use crate::privacy::run::{Sabotage, create_report, replay_cases, run_until};
 use crate::privacy::site::{Action, Condition, DEFAULT_TTL, ERROR_TTLS, Rule, Site, Tiers};
 
+/// A search runs at least this many cases.
 const MIN_CASES: u64 = 64;
 
 /// Each of `wanted` is a property, with a part of the kind of violation.
-async fn assert_caught(sabotage: Sabotage, wanted: &[(Property, &str)]) {
+async fn assert_caught(sabotage: Sabotage, wanted: &[(Property, &str)], known: &[u64]) -> Report {
     let list_missing = |report: &Report| -> Vec<_> {
         wanted.iter().filter(|(property, kind)| !report.has_violation(*property, kind)).collect()
     };
-    let report = run_until(MIN_CASES, sabotage, |report| list_missing(report).is_empty()).await;
-    assert!(list_missing(&report).is_empty(), "not caught: {:?}\n{report}", list_missing(&report));
+    let is_caught = |report: &Report| list_missing(report).is_empty();
+    let mut report = create_report();
+    if report.seed == 1 {
+        replay_cases(known, sabotage, &mut report).await;
+    }
+    if !is_caught(&report) {
+        run_until(MIN_CASES, sabotage, &mut report, is_caught).await;
+        for (property, kind) in wanted {
+            println!("{}", report.format_cases(*property, kind));
+        }
+    }
+    assert!(is_caught(&report), "not caught: {:?}\n{report}", list_missing(&report));
+    report
 }
 
 /// Leaves out the epilogues, which take most of the time of a short run.
@@ -70,7 +88,7 @@ async fn catches_private_pages_in_memory_and_on_disk() {
         (Property::Provenance, "expired page"),
         (Property::Disk, "private"),
     ];
-    assert_caught(Sabotage { change_site, ..Sabotage::NONE }, &wanted).await;
+    assert_caught(Sabotage { change_site, ..Sabotage::NONE }, &wanted, &[]).await;
 }
 
 /// The first edge is right, and the peer's own clients are not judged.
@@ -108,7 +126,7 @@ async fn catches_owners_that_share_personal_pages() {
             && !site.has_ttl_rule()
             && site.function.is_none()
     };
-    assert_caught(Sabotage { is_relevant, ..sabotage }, &wanted).await;
+    assert_caught(Sabotage { is_relevant, ..sabotage }, &wanted, &[]).await;
 }
 
 #[tokio::test]
@@ -119,14 +137,16 @@ async fn an_owner_that_caches_private_pages_serves_no_other_edge() {
         site.preset = None;
         (site.disk, site.store_with_cookies) = (true, true);
     });
-    let has_cached = |report: &Report| report.has_violation(Property::Disk, "private");
     let is_relevant = |_: &Site, case: &Case| {
         let mut requests = case.steps.iter().flat_map(|step| &step.requests);
         case.steps[0].page.login.is_some()
             && requests.any(|request| request.entrance == Entrance::Peer)
     };
-    let report = run_until(100, Sabotage { is_relevant, ..sabotage }, has_cached).await;
-    assert!(has_cached(&report), "{report}");
+    let (sabotage, wanted) = (Sabotage { is_relevant, ..sabotage }, [(Property::Disk, "private")]);
+    let mut report = assert_caught(sabotage, &wanted, &[]).await;
+    if choose_size(false, true) {
+        run_until(100, sabotage, &mut report, |_| true).await;
+    }
     for kind in ["that is private", "for another user"] {
         assert!(!report.has_violation(Property::Provenance, kind), "{report}");
     }
@@ -140,7 +160,7 @@ async fn catches_sessions_that_pass_as_harmless() {
         site.harmless_cookie = Some("session");
     };
     let wanted = [(Property::Provenance, "for another user, by cookie")];
-    assert_caught(Sabotage { change_site, ..Sabotage::NONE }, &wanted).await;
+    assert_caught(Sabotage { change_site, ..Sabotage::NONE }, &wanted, &[]).await;
 }
 
 #[tokio::test]
@@ -159,7 +179,7 @@ async fn catches_personal_pages_that_claim_to_be_public() {
     };
     let wanted = ["without store_with_cookies", "for another user"];
     let wanted = wanted.map(|kind| (Property::Provenance, kind));
-    assert_caught(Sabotage { change_site, is_relevant, ..Sabotage::NONE }, &wanted).await;
+    assert_caught(Sabotage { change_site, is_relevant, ..Sabotage::NONE }, &wanted, &[]).await;
 }
 
 #[tokio::test]
@@ -185,7 +205,7 @@ async fn catches_guessed_responses_for_users() {
         "failure of another client",
     ];
     let wanted = wanted.map(|kind| (Property::Provenance, kind));
-    assert_caught(Sabotage { change_site, is_relevant, ..Sabotage::NONE }, &wanted).await;
+    assert_caught(Sabotage { change_site, is_relevant, ..Sabotage::NONE }, &wanted, &[]).await;
 }
 
 /// A faulty cache that does not compare a guest's asset with the user's.
@@ -198,7 +218,7 @@ async fn catches_placeholders_that_a_user_has_cached() {
     };
     let is_relevant = |_: &Site, case: &Case| case.steps[0].page.is_static;
     let sabotage = Sabotage { change_site: simplify_site, layer, is_relevant, ..Sabotage::NONE };
-    assert_caught(sabotage, &[(Property::Provenance, "placeholder")]).await;
+    assert_caught(sabotage, &[(Property::Provenance, "placeholder")], &[]).await;
 }
 
 #[tokio::test]
@@ -209,7 +229,7 @@ async fn catches_shared_responses_without_a_ttl() {
     };
     let is_relevant = |_: &Site, case: &Case| case.steps[0].page.cache_control == "no-cache";
     let sabotage = Sabotage { change_site, is_relevant, ..Sabotage::NONE };
-    assert_caught(sabotage, &[(Property::Provenance, "without a TTL")]).await;
+    assert_caught(sabotage, &[(Property::Provenance, "without a TTL")], &[]).await;
 }
 
 #[tokio::test]
@@ -226,7 +246,7 @@ async fn catches_function_keys_without_the_user() {
         let is_relevant = |site: &Site, _: &Case| {
             site.function.as_ref().is_some_and(|function| function.style != "none")
         };
-        assert_caught(Sabotage { change_site, is_relevant, ..Sabotage::NONE }, &wanted).await;
+        assert_caught(Sabotage { change_site, is_relevant, ..Sabotage::NONE }, &wanted, &[]).await;
     }
 }
 
@@ -238,7 +258,7 @@ async fn catches_missing_access_rules() {
     };
     let wanted = ["basic_auth", "signed", "networks", "forward_auth", "guard"];
     let wanted = wanted.map(|kind| (Property::Access, kind));
-    assert_caught(Sabotage { change_site, ..Sabotage::NONE }, &wanted).await;
+    assert_caught(Sabotage { change_site, ..Sabotage::NONE }, &wanted, &[]).await;
 }
 
 #[tokio::test]
@@ -251,7 +271,7 @@ async fn catches_access_rules_that_miss_a_candidate() {
         site.function.is_none() && site.rules.iter().any(|rule| rule.feature == "candidate")
     };
     let sabotage = Sabotage { change_site, is_relevant, ..Sabotage::NONE };
-    assert_caught(sabotage, &[(Property::Access, "at the origin")]).await;
+    assert_caught(sabotage, &[(Property::Access, "at the origin")], &[]).await;
 }
 
 #[tokio::test]
@@ -268,7 +288,8 @@ async fn catches_verdicts_that_are_reused_for_a_session() {
         }
     };
     let wanted = [(Property::Access, "forward_auth with a revoked badge")];
-    assert_caught(Sabotage { change_site: simplify_site, layer, ..Sabotage::NONE }, &wanted).await;
+    assert_caught(Sabotage { change_site: simplify_site, layer, ..Sabotage::NONE }, &wanted, &[])
+        .await;
 }
 
 #[tokio::test]
@@ -279,7 +300,8 @@ async fn catches_withdrawn_pages_that_replace_errors() {
         }
     };
     let wanted = [(Property::Withdrawal, "in an outage")];
-    assert_caught(Sabotage { change_site: simplify_site, layer, ..Sabotage::NONE }, &wanted).await;
+    assert_caught(Sabotage { change_site: simplify_site, layer, ..Sabotage::NONE }, &wanted, &[])
+        .await;
 }
 
 #[tokio::test]
@@ -296,7 +318,7 @@ async fn catches_shared_and_lost_cookies() {
         let protections = [page.personal, page.login.map(|login| login.protection)];
         protections.contains(&Some(Protection::SetCookie)) && site.function.is_none()
     };
-    assert_caught(Sabotage { change_site, is_relevant, ..Sabotage::NONE }, &wanted).await;
+    assert_caught(Sabotage { change_site, is_relevant, ..Sabotage::NONE }, &wanted, &[]).await;
 }
 
 #[tokio::test]
@@ -311,7 +333,7 @@ async fn catches_sites_without_outage_protection() {
             && site.remembers_failures
             && case.steps.iter().filter(|step| step.page.outage.is_some()).count() > 1
     };
-    assert_caught(Sabotage { change_site, is_relevant, ..Sabotage::NONE }, &wanted).await;
+    assert_caught(Sabotage { change_site, is_relevant, ..Sabotage::NONE }, &wanted, &[]).await;
 }
 
 #[tokio::test]
@@ -326,6 +348,7 @@ async fn catches_cached_rehearsals() {
     assert_caught(
         Sabotage { change_site: simplify_site, layer, is_relevant, ..Sabotage::NONE },
         &wanted,
+        &[],
     )
     .await;
 }
