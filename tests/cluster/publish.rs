@@ -8,6 +8,7 @@ use std::time::Duration;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::site::Site;
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::pause;
 use serde_json::{Value, json};
 
@@ -66,81 +67,87 @@ fn version(page: &str, stem: &str, ending: &str) -> String {
 }
 
 #[tokio::test]
-async fn releases_are_effective_at_once_and_keep_old_assets() {
+async fn releases_are_effective_at_once_and_outlast_crashes() {
     let site = shop();
-    let cluster = Cluster::start(&[site.argument(), "--regions", "fra,iad,nrt"]).await;
+    let arguments = [site.argument(), "--regions", "fra,nrt", "--direct"];
+    let mut cluster = Cluster::start(&arguments).await;
+    check_releases_and_old_assets(&site, &cluster).await;
+    check_killed_origin(&site, &mut cluster).await;
+    check_damaged_release(&site, &mut cluster, &arguments).await;
+}
+
+async fn check_releases_and_old_assets(site: &Site, cluster: &Cluster) {
     for query in ["", "?from=mail"] {
-        let page = everywhere(&cluster, &format!("/{query}")).await;
+        let page = everywhere(cluster, &format!("/{query}")).await;
         assert!(page.text().contains("href=css/app.css"), "the folder, as it is");
     }
-    let planned = reported(&cluster, &["publish", site.argument(), "--dry-run"]).await;
+    let planned = reported(cluster, &["publish", site.argument(), "--dry-run"]).await;
     assert_eq!((&planned["current"], &planned["versioned"]), (&Value::Null, &json!(6)));
-    let first = reported(&cluster, &["publish", site.argument(), "--verify"]).await;
+    let first = reported(cluster, &["publish", site.argument(), "--verify"]).await;
     assert_eq!((&first["before"], &first["release"]), (&Value::Null, &planned["release"]));
     assert_eq!(first["references"]["left"].as_array().unwrap().len(), 1, "{first}");
     assert_eq!(first["verified"]["wrong"], json!([]));
 
-    let old = everywhere(&cluster, "/?from=mail").await;
+    let old = everywhere(cluster, "/?from=mail").await;
     let (old_css, script) =
         (version(old.text(), "css/app", ".css"), version(old.text(), "./js/main", ".js"));
     assert_eq!(old.header("cache-control"), Some("max-age=0"));
-    let style = everywhere(&cluster, &format!("/{old_css}")).await;
+    let style = everywhere(cluster, &format!("/{old_css}")).await;
     assert_eq!(style.header("cache-control"), Some("public, max-age=31536000, immutable"));
-    everywhere(&cluster, "/about/").await;
+    everywhere(cluster, "/about/").await;
 
     fs::write(site.dir().join("css/theme/base.css"), "body { color: red }").unwrap();
-    let second = reported(&cluster, &["publish", site.argument()]).await;
+    let second = reported(cluster, &["publish", site.argument()]).await;
     assert_eq!(second["changed"], json!(["/css/app.css", "/css/theme/base.css", "/index.html"]));
     assert_eq!(second["sent"][0]["contents"], json!(3), "only what no release had: {second}");
-    let new = everywhere(&cluster, "/?from=mail").await;
+    let new = everywhere(cluster, "/?from=mail").await;
     let new_css = version(new.text(), "css/app", ".css");
     assert_ne!(new_css, old_css);
     assert_eq!(version(new.text(), "./js/main", ".js"), script, "what did not change keeps it");
-    assert_eq!(everywhere(&cluster, &format!("/{old_css}")).await.body, style.body);
-    let about = everywhere(&cluster, "/about/").await;
+    assert_eq!(everywhere(cluster, &format!("/{old_css}")).await.body, style.body);
+    let about = everywhere(cluster, "/about/").await;
     assert!(about.cache_status().contains("; hit"), "not purged: {about:?}");
 
     // A repetition changes and purges nothing; a rollback is a normal switch.
-    let history = reported(&cluster, &["purge", "history"]).await;
-    let again = reported(&cluster, &["publish", site.argument()]).await;
+    let history = reported(cluster, &["purge", "history"]).await;
+    let again = reported(cluster, &["publish", site.argument()]).await;
     assert_eq!(
         (&again["release"], &again["purge"]["replayed"]),
         (&second["release"], &json!(true))
     );
-    assert_eq!(reported(&cluster, &["purge", "history"]).await, history);
-    reported(&cluster, &["rollback", "previous", "--verify"]).await;
-    assert_eq!(everywhere(&cluster, "/?from=mail").await.body, old.body);
-    assert_eq!(everywhere(&cluster, &format!("/{new_css}")).await.status, 200);
+    assert_eq!(reported(cluster, &["purge", "history"]).await, history);
+    reported(cluster, &["rollback", "previous", "--verify"]).await;
+    assert_eq!(everywhere(cluster, "/?from=mail").await.body, old.body);
+    assert_eq!(everywhere(cluster, &format!("/{new_css}")).await.status, 200);
     let listed = cluster.run(&["rollback"]).await;
     assert!(listed.stdout.contains("current") && listed.stdout.contains("kept"), "{listed:?}");
 
     // The folder itself, as it is now.
     let serves =
-        async || reported(&cluster, &["status"]).await["serves"].as_str().unwrap().to_owned();
+        async || reported(cluster, &["status"]).await["serves"].as_str().unwrap().to_owned();
     assert!(serves().await.starts_with("release "), "{}", serves().await);
-    reported(&cluster, &["rollback", "folder"]).await;
-    assert!(everywhere(&cluster, "/?from=mail").await.text().contains("href=css/app.css"));
+    reported(cluster, &["rollback", "folder"]).await;
+    assert!(everywhere(cluster, "/?from=mail").await.text().contains("href=css/app.css"));
     assert!(serves().await.starts_with("folder "), "{}", serves().await);
 }
 
-#[tokio::test]
-async fn a_killed_origin_serves_one_complete_release() {
-    let site = shop();
-    let mut cluster = Cluster::start(&[site.argument(), "--regions", "fra"]).await;
+/// It serves one complete release afterwards.
+async fn check_killed_origin(site: &Site, cluster: &mut Cluster) {
+    let rounds = choose_size(3, 6);
     let file = site.dir().join("css/theme/base.css");
     fs::write(&file, "body { color: red }").unwrap();
-    let first = reported(&cluster, &["publish", site.argument()]).await["release"].clone();
+    let first = reported(cluster, &["publish", site.argument()]).await["release"].clone();
     let style = |n: u32| format!("body {{ color: red; order: {n} }}");
     let mut known = vec![first];
-    for round in 0..6 {
+    for round in 0..rounds {
         fs::write(&file, style(round)).unwrap();
         let origin = cluster.file().origins[0].clone();
         let killing = async {
-            pause(Duration::from_millis(1 + u64::from(round) * 25)).await; // another moment each time
+            pause(Duration::from_millis(1 + u64::from(round * 150 / rounds))).await; // another moment each time
             cluster.kill("origin-1")
         };
         let publishing = ["publish", site.argument()];
-        let (killed, published) = tokio::join!(killing, reported(&cluster, &publishing));
+        let (killed, published) = tokio::join!(killing, reported(cluster, &publishing));
         known.push(published["release"].clone());
         cluster.wait_for_restart(&killed).await;
         let list = format!("{}/v1/releases", origin.admin());
@@ -154,23 +161,20 @@ async fn a_killed_origin_serves_one_complete_release() {
         assert_eq!(Client::get(&format!("{}/{css}", origin.url)).await.status, 200);
     }
     known.dedup();
-    assert_eq!(known.len(), 7, "each was another release");
+    assert_eq!(known.len(), rounds as usize + 1, "each was another release");
 }
 
-#[tokio::test]
-async fn up_starts_with_a_damaged_release_and_names_it() {
-    let site = shop();
-    let arguments = [site.argument(), "--regions", "fra", "--replicas", "1"];
-    let mut cluster = Cluster::start(&arguments).await;
-    let first = reported(&cluster, &["publish", site.argument()]).await;
-    fs::write(site.dir().join("css/theme/base.css"), "body { color: red }").unwrap();
-    reported(&cluster, &["publish", site.argument()]).await;
-    let page = everywhere(&cluster, "/").await;
+/// `up` starts with it, and names it.
+async fn check_damaged_release(site: &Site, cluster: &mut Cluster, arguments: &[&str]) {
+    let first = reported(cluster, &["publish", site.argument()]).await;
+    fs::write(site.dir().join("css/theme/base.css"), "body { color: blue }").unwrap();
+    reported(cluster, &["publish", site.argument()]).await;
+    let page = everywhere(cluster, "/").await;
     let first = first["release"].as_str().unwrap();
     let manifest = format!("data/origin-1/releases/manifests/{first}.json");
     fs::write(cluster.dir().join(manifest), "{").unwrap();
-    cluster.crash_and_restart(&arguments).await;
-    assert_eq!(everywhere(&cluster, "/").await.body, page.body);
+    cluster.crash_and_restart(arguments).await;
+    assert_eq!(everywhere(cluster, "/").await.body, page.body);
     let shown = cluster.up().stderr();
     let line = shown.lines().find(|line| line.contains("publish it again"));
     assert!(line.is_some_and(|line| line.contains(first)), "{shown}");

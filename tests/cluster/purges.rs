@@ -16,7 +16,7 @@ use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-/// An origin and three edges.
+/// An origin and two edges.
 struct World {
     origin: ScriptedOrigin,
     cluster: Cluster,
@@ -28,7 +28,7 @@ struct World {
 impl World {
     async fn start() -> Self {
         let origin = ScriptedOrigin::start().await;
-        let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,iad,nrt"]).await;
+        let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,nrt", "--direct"]).await;
         let control = Control::for_cluster(&cluster);
         let mut edges = Vec::new();
         for edge in cluster.file().edges {
@@ -87,11 +87,18 @@ fn orders(host: &str) -> Vec<(Value, Vec<&'static str>)> {
 }
 
 #[tokio::test]
-async fn purges_apply_to_matching_pages_at_every_edge() {
+async fn purges_remove_exactly_their_pages_at_every_edge() {
     let mut world = World::start().await;
     for (path, tags) in PAGES {
         world.origin.script_fn(path, page(tags));
     }
+    check_command_and_history(&mut world).await;
+    check_tag_spelling(&mut world).await;
+    check_matching_pages(&mut world).await;
+    check_running_fetches(&world).await;
+}
+
+async fn check_matching_pages(world: &mut World) {
     let host = world.cluster.edge("fra").url.trim_start_matches("http://").to_owned();
     let mut slowest = Duration::ZERO;
     for soft in [false, true] {
@@ -144,9 +151,7 @@ enum Point {
 
 /// The content changes and is purged while every edge fetches it. Requests after the purge never
 /// get the old content, neither from the running fetch nor from the store.
-#[tokio::test]
-async fn running_fetches_never_restore_purged_content() {
-    let world = World::start().await;
+async fn check_running_fetches(world: &World) {
     let host = world.cluster.edge("fra").url.trim_start_matches("http://").to_owned();
     for point in [Point::BeforeTheHead, Point::WithinTheBody] {
         for (at, kind) in ["url", "prefix", "tag", "host", "all"].into_iter().enumerate() {
@@ -158,7 +163,7 @@ async fn running_fetches_never_restore_purged_content() {
                 "host" => json!({"host": host}),
                 _ => json!({"all": true}),
             };
-            race(&world, point, &path, &format!("race-{at}"), &order).await;
+            race(world, point, &path, &format!("race-{at}"), &order).await;
         }
     }
 }
@@ -225,12 +230,7 @@ async fn race(world: &World, point: Point, path: &str, tag: &str, order: &Value)
     }
 }
 
-#[tokio::test]
-async fn the_command_waits_for_edges_and_shows_the_history() {
-    let mut world = World::start().await;
-    for (path, tags) in PAGES {
-        world.origin.script_fn(path, page(tags));
-    }
+async fn check_command_and_history(world: &mut World) {
     world.warm().await;
     let dir = world.cluster.dir().to_str().unwrap().to_owned();
     let run =
@@ -239,7 +239,7 @@ async fn the_command_waits_for_edges_and_shows_the_history() {
 
     let purged = purge(&["--tag", "red", "--url", "/a/two", "--wait", "effective"]).await;
     assert_eq!(purged.status.code(), Some(0), "{purged:?}");
-    for word in ["tag:red", "url:/a/two", "at 3 of 3 edges"] {
+    for word in ["tag:red", "url:/a/two", "at 2 of 2 edges"] {
         assert!(purged.stdout.contains(word), "{word} is not in {}", purged.stdout);
     }
     assert!(!purged.stdout.contains("pending"), "{}", purged.stdout);
@@ -271,9 +271,10 @@ async fn the_command_waits_for_edges_and_shows_the_history() {
     assert_eq!(wrong.status.code(), Some(2), "{wrong:?}");
 }
 
-#[tokio::test]
-async fn tags_are_typed_as_the_origin_spells_them() {
-    let mut world = World::start().await;
+/// Tags are typed as the origin spells them.
+async fn check_tag_spelling(world: &mut World) {
+    // The soft purge of the step before may still be on its way.
+    world.control.purge_everywhere(&json!({"tag": "none"})).await;
     let page = ok("the page").header("cache-control", "max-age=600");
     world.origin.script("/a", page.header_bytes("cache-tag", "sale,été, new arrivals".as_bytes()));
     let dir = world.cluster.dir().to_str().unwrap().to_owned();

@@ -88,6 +88,11 @@ impl World {
         });
     }
 
+    /// What all pages say now.
+    fn current(&self) -> String {
+        format!("version {}", self.version.load(Ordering::Relaxed))
+    }
+
     /// Changes all pages, and returns what they say from now on.
     fn change(&self) -> String {
         format!("version {}", self.version.fetch_add(1, Ordering::Relaxed) + 1)

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use meridian_tests::client::Client;
 use meridian_tests::cluster::{Cluster, address};
+use meridian_tests::control::Control;
 use meridian_tests::origin::{Script, ScriptedOrigin, ok, status};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
@@ -21,10 +22,16 @@ fn send_file(content_type: &str, body: &str) -> Script {
 }
 
 #[tokio::test]
-async fn browsers_get_hits_in_every_region() {
+async fn a_crawl_reports_failures_and_gives_browsers_hits_in_every_region() {
     let origin = ScriptedOrigin::start().await;
+    origin.script_default(status(404));
+    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,nrt"]).await;
+    check_limit_and_failures(&origin, &cluster).await;
+    check_hits_for_browsers(&origin, &cluster).await;
+}
+
+async fn check_hits_for_browsers(origin: &ScriptedOrigin, cluster: &Cluster) {
     let other = ScriptedOrigin::start().await;
-    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,nrt", "--replicas", "1"]).await;
     let site = cluster.file().site;
     let away = other.url();
     let home = format!(
@@ -45,7 +52,6 @@ async fn browsers_get_hits_in_every_region() {
         ("/new", "text/html", "new", PAGE),
         ("/favicon.ico", "image/x-icon", "icon", IMAGE),
     ];
-    origin.script_default(status(404));
     for (path, content_type, body, _) in files {
         origin.script(path, send_file(content_type, body));
     }
@@ -82,9 +88,7 @@ async fn browsers_get_hits_in_every_region() {
     }
 }
 
-#[tokio::test]
-async fn reports_its_limit_and_failures() {
-    let origin = ScriptedOrigin::start().await;
+async fn check_limit_and_failures(origin: &ScriptedOrigin, cluster: &Cluster) {
     for number in 1..=3 {
         let body = format!("<img src=/{number}.png><a href=/{}></a>", number + 1);
         origin.script(&format!("/{number}"), send_file("text/html", &body));
@@ -96,8 +100,6 @@ async fn reports_its_limit_and_failures() {
         false => status(500),
         true => send_file("text/html", "page"),
     });
-    origin.script_default(status(404));
-    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra", "--replicas", "1"]).await;
 
     let start = format!("{}/1", cluster.file().site);
     let ended = cluster.run(&["seed", "--crawl", &start, "--max-pages", "2"]).await;
@@ -138,8 +140,8 @@ async fn a_repeated_purge_leaves_the_seeded_pages_fresh() {
     cluster.run_ok(&[&["purge", "--all"], &wait[..]].concat()).await;
     cluster.run_ok(&["seed", "--crawl"]).await;
     eventually("the purge is repeated", WAIT_TIMEOUT, async || {
-        let history = cluster.run_ok(&["purge", "history", "--json"]).await;
-        history.replace(' ', "").contains("\"soft\":true").then_some(())
+        let history = Control::for_cluster(&cluster).history().await;
+        history.iter().any(|purge| purge["soft"] == true).then_some(())
     })
     .await;
     // Edges apply purges in order.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
+use std::path::Path;
 
 use http::Method;
 use meridian_tests::client::{Client, metric};
@@ -78,13 +79,19 @@ async fn ended(control: &Control, id: &str) -> Value {
 }
 
 #[tokio::test]
-async fn seeded_objects_are_hits_and_each_tier_fetches_once() {
-    let objects = choose_size(150, 1_000);
+async fn seeded_and_pushed_objects_are_hits_at_every_edge() {
+    let objects = choose_size(70, 1_000);
     let origin = origin(objects).await;
-    let words = ["--regions", "iad,fra,nrt", "--shield", "iad"];
-    let cluster = Cluster::start(&[&[origin.url().as_str()], &words[..]].concat()).await;
+    let cluster =
+        Cluster::start(&[&origin.url(), "--regions", "iad,fra,nrt", "--shield", "iad", "--direct"])
+            .await;
+    check_fetches_per_tier(&origin, &cluster, objects).await;
+    check_pushed_content(&origin, &cluster).await;
+}
+
+async fn check_fetches_per_tier(origin: &ScriptedOrigin, cluster: &Cluster, objects: usize) {
     let folder = tempfile::tempdir().unwrap();
-    let reported = seed(&cluster, &["--manifest", &manifest(&folder, objects)]).await;
+    let reported = seed(cluster, &["--manifest", &manifest(&folder, objects)]).await;
     assert_eq!(reported.status.code(), Some(0), "{reported:?}");
     assert!(reported.stdout.starts_with(&format!("done: {objects} URLs")), "{}", reported.stdout);
     let counts: BTreeSet<usize> = (0..objects).map(|n| origin.count(&path(n))).collect();
@@ -97,11 +104,20 @@ async fn seeded_objects_are_hits_and_each_tier_fetches_once() {
 
 #[tokio::test]
 async fn seeds_survive_the_failure_of_an_edge_and_the_leader() {
-    let objects = choose_size(150, 1_000);
+    let objects = choose_size(70, 1_000);
     let (origin, gate) = (origin(objects).await, Gate::closed());
     let last = ok(format!("object {}", objects - 1)).header("cache-control", "max-age=3600");
     origin.script(&path(objects - 1), last.wait_for(&gate)); // it cannot end before they fail
-    let words = [&origin.url(), "--regions", "fra,nrt", "--replicas", "3", "--preserve-host", "no"];
+    let words = [
+        &origin.url(),
+        "--regions",
+        "fra,nrt",
+        "--replicas",
+        "3",
+        "--preserve-host",
+        "no",
+        "--direct",
+    ];
     let mut cluster = Cluster::with_default_timeouts(&words).await;
     let controls = Control::all(&cluster);
     let urls: Vec<String> = (0..objects).map(path).collect();
@@ -148,11 +164,17 @@ async fn leader(cluster: &Cluster) -> String {
 }
 
 #[tokio::test]
-async fn reports_invalid_seeds_and_purges_remove_seeded_content() {
+async fn an_edge_keeps_only_valid_seeds_and_never_evicts_pinned_ones() {
     let origin = origin(3).await;
+    let cluster = Cluster::start(&[&origin.url(), "--capacity", "1MiB", "--direct"]).await;
+    check_invalid_seeds_and_purges(&origin, &cluster).await;
+    check_content_from_before_a_purge(&cluster).await;
+    check_pinned_content(&origin, &cluster).await;
+}
+
+async fn check_invalid_seeds_and_purges(origin: &ScriptedOrigin, cluster: &Cluster) {
     origin.script("/private", ok("mine").header("cache-control", "private"));
-    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra"]).await;
-    let control = Control::for_cluster(&cluster);
+    let control = Control::for_cluster(cluster);
     let large = json!({"urls": [{"url": "/o/1", "size": 1_u64 << 40}]});
     let (status, reported) = order(&control, &large, "a").await;
     assert_eq!((status, &reported["violations"][0]["key"]), (422, &json!("fra-1")), "{reported}");
@@ -187,10 +209,7 @@ async fn reports_invalid_seeds_and_purges_remove_seeded_content() {
     assert!(ask().await.cache_status().contains("fwd=uri-miss"));
 }
 
-#[tokio::test]
-async fn sends_missing_content_directly_to_every_edge() {
-    let origin = ScriptedOrigin::start().await;
-    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,nrt"]).await;
+async fn check_pushed_content(origin: &ScriptedOrigin, cluster: &Cluster) {
     let folder = tempfile::tempdir().unwrap();
     std::fs::create_dir(folder.path().join("launch")).unwrap();
     let styles = "body { color: teal }\n".repeat(100);
@@ -199,8 +218,7 @@ async fn sends_missing_content_directly_to_every_edge() {
     }
     let old = b"<meta charset=\"Big5\">\xa4\xa4";
     std::fs::write(folder.path().join("old.html"), old).unwrap();
-    let reported =
-        seed(&cluster, &["--push", folder.path().to_str().unwrap(), "--pin", "1h"]).await;
+    let reported = seed(cluster, &["--push", folder.path().to_str().unwrap(), "--pin", "1h"]).await;
     assert_eq!(reported.status.code(), Some(0), "{reported:?}");
     assert!(reported.stdout.starts_with("uploaded: 3 URLs, pinned"), "{}", reported.stdout);
     let expected = [("/launch/", "text/html", "<h1>today</h1>"), ("/new.css", "text/css", &styles)];
@@ -220,23 +238,22 @@ async fn sends_missing_content_directly_to_every_edge() {
 
 #[tokio::test]
 async fn seeds_all_slices_of_an_object() {
-    seed_slices("range_fill", "slices").await;
-}
-
-#[tokio::test]
-async fn seeds_a_file_that_turns_out_to_be_large() {
-    seed_slices("slice_above", "128KiB").await;
-}
-
-async fn seed_slices(key: &str, value: &str) {
-    const SLICE: usize = 64 << 10;
     let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("index.html"), "start").unwrap();
+    let cluster = Cluster::start(&[folder.path().to_str().unwrap(), "--direct"]).await;
+    check_slices(&cluster, folder.path(), "range_fill", "slices").await;
+    // Here the file only turns out to be large.
+    check_slices(&cluster, folder.path(), "slice_above", "128KiB").await;
+}
+
+async fn check_slices(cluster: &Cluster, folder: &Path, key: &str, value: &str) {
+    const SLICE: usize = 64 << 10;
+    let (name, small) = (format!("{key}.bin"), format!("/small-{key}.bin"));
+    let path = format!("/{name}");
     let film: Vec<u8> = (0..=250).cycle().take(9 * SLICE + 100).collect();
-    std::fs::write(folder.path().join("film.bin"), &film).unwrap();
-    std::fs::write(folder.path().join("small.bin"), "small").unwrap();
-    let site = folder.path().to_str().unwrap();
-    let cluster = Cluster::start(&[site, "--regions", "fra"]).await;
-    let control = Control::for_cluster(&cluster);
+    std::fs::write(folder.join(&name), &film).unwrap();
+    std::fs::write(folder.join(&small[1..]), "small").unwrap();
+    let control = Control::for_cluster(cluster);
     let slices = json!({
         "default": true, "origins": ["origin-1"], key: value, "slice_size": "64KiB",
     });
@@ -245,36 +262,33 @@ async fn seed_slices(key: &str, value: &str) {
     assert_eq!(Process::run(&put).await.status.code(), Some(0));
     control.purge_everywhere(&json!({"tag": "after"})).await;
 
-    let reported = seed(&cluster, &["/film.bin", "/small.bin", "--pin", "1h"]).await;
+    let reported = seed(cluster, &[&path, &small, "--pin", "1h"]).await;
     assert_eq!(reported.status.code(), Some(0), "{reported:?}");
-    let asked = cluster.origin_requests(Some("/film.bin")).await;
+    let asked = cluster.origin_requests(Some(&path)).await;
     assert_eq!(asked, 1, "one request for all slices");
-    let url = format!("{}/film.bin", cluster.edge("fra").url);
+    let url = format!("{}{path}", cluster.edge("fra").url);
     let end = Client::get_with(&url, &[("range", "bytes=-50")]).await;
     assert!(end.cache_status().contains("; hit"), "{end:?}");
     assert_eq!(end.body, film[film.len() - 50..]);
     let whole = Client::get(&url).await;
     assert!(whole.cache_status().contains("; hit") && whole.body == film, "{whole:?}");
-    assert_eq!(cluster.origin_requests(Some("/film.bin")).await, asked);
+    assert_eq!(cluster.origin_requests(Some(&path)).await, asked);
 
     // Another film is available while the old one is fresh: the hash tells which one is meant.
     let other: Vec<u8> = film.iter().map(|byte| byte ^ 1).collect();
     let target = format!("{}/v1/stored?url=/hashed", cluster.edge("fra").admin());
     let fresh = [("cache-control", "max-age=60")];
     let hashed = Client::request(Method::PUT, &target, &fresh, other.clone().into()).await;
-    std::fs::write(folder.path().join("film.bin"), &other).unwrap();
+    std::fs::write(folder.join(&name), &other).unwrap();
     let sum = hashed.json()["sha256"].as_str().unwrap().to_owned();
-    std::fs::write(folder.path().join("sums"), format!("{sum}  film.bin\n")).unwrap();
-    let sums = folder.path().join("sums");
-    let reported = seed(&cluster, &["--manifest", sums.to_str().unwrap()]).await;
+    std::fs::write(folder.join("sums"), format!("{sum}  {name}\n")).unwrap();
+    let sums = folder.join("sums");
+    let reported = seed(cluster, &["--manifest", sums.to_str().unwrap()]).await;
     assert_eq!(reported.status.code(), Some(0), "{reported:?}");
     assert!(Client::get(&url).await.body == other);
 }
 
-#[tokio::test]
-async fn content_from_before_a_purge_is_not_stored_after_it() {
-    let origin = ScriptedOrigin::start().await;
-    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra"]).await;
+async fn check_content_from_before_a_purge(cluster: &Cluster) {
     let edge = cluster.edge("fra");
     let target = format!("{}/v1/stored?url=/news", edge.admin());
     let put = async |fields: &[(&str, &str)]| {
@@ -284,7 +298,7 @@ async fn content_from_before_a_purge_is_not_stored_after_it() {
     let store = Client::get(&format!("{}/v1/store", edge.admin())).await.json();
     let place = store["cursor"].as_str().unwrap();
     assert_eq!(put(&[("meridian-fill-cursor", place)]).await.status, 201);
-    Control::for_cluster(&cluster).purge_everywhere(&json!({"url": "/news"})).await;
+    Control::for_cluster(cluster).purge_everywhere(&json!({"url": "/news"})).await;
     let late = put(&[("meridian-fill-cursor", place)]).await;
     assert_eq!(
         (late.status.as_u16(), late.problem_code()),
@@ -314,25 +328,19 @@ async fn content_from_before_a_purge_is_not_stored_after_it() {
     assert_eq!(ask().await.text(), "old");
 }
 
-#[tokio::test]
-async fn pinned_content_is_never_evicted() {
+async fn check_pinned_content(origin: &ScriptedOrigin, cluster: &Cluster) {
     const PINNED: usize = 5;
-    const OBJECTS: usize = 400; // eight times the capacity
-    let origin = ScriptedOrigin::start().await;
-    for number in 0..OBJECTS {
-        let object = ok("x".repeat(20_000)).header("cache-control", "max-age=3600");
-        origin.script(&path(number), object);
-    }
-    let words = [&origin.url(), "--regions", "fra", "--capacity", "1MiB"];
-    let cluster = Cluster::start(&words).await;
+    let objects = choose_size(150, 400); // three or eight times the capacity
+    let path = |number: usize| format!("/large/{number}");
+    origin.script_default(ok("x".repeat(20_000)).header("cache-control", "max-age=3600"));
     let paths: Vec<String> = (0..PINNED).map(path).collect();
     let paths: Vec<&str> = paths.iter().map(String::as_str).collect();
-    let reported = seed(&cluster, &[&["--pin", "1h"], &paths[..]].concat()).await;
+    let reported = seed(cluster, &[&["--pin", "1h"], &paths[..]].concat()).await;
     assert_eq!(reported.status.code(), Some(0), "{reported:?}");
     let edge = cluster.edge("fra");
     let mut client = Client::http1(&edge.url).await.unwrap();
     for _ in 0..3 {
-        for number in PINNED..OBJECTS {
+        for number in PINNED..objects {
             client.get_path(&path(number)).await;
         }
     }

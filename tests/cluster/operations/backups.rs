@@ -78,69 +78,83 @@ async fn lose_control(cluster: &mut Cluster) {
 
 /// Replaces the control plane behind a running edge by a new one, and restores a copy to that. The
 /// edge never got the last purge, and no replica remembers it.
-async fn a_new_control_plane_gets_the_copy(options: &[&str]) {
-    let (site, home) = (Site::small(), tempfile::tempdir().unwrap());
-    let file = home.path().join("control.json");
+async fn check_new_control_plane(cluster: &mut Cluster) {
+    let file = cluster.home().join("new.json");
     let file = file.to_str().unwrap();
-    let arguments = [&[site.argument(), "--regions", "fra"], options].concat();
-    let mut cluster = Cluster::start(&arguments).await;
-    put(&cluster, "notes", json!(1)).await;
-    put(&cluster, "notes", json!(2)).await;
-    let notes = values(&cluster, "notes").await.swap_remove(0);
-    done(&cluster, &["region", "fra", "drain"]).await;
-    done(&cluster, &["backup", file]).await;
+    put(cluster, "notes", json!(1)).await;
+    put(cluster, "notes", json!(2)).await;
+    let notes = values(cluster, "notes").await.swap_remove(0);
+    done(cluster, &["region", "fra", "drain"]).await;
+    done(cluster, &["backup", file]).await;
 
-    cached(&cluster, "/style.css").await;
-    assert!(cached(&cluster, "/style.css").await.contains("; hit"));
+    cached(cluster, "/style.css").await;
+    assert!(cached(cluster, "/style.css").await.contains("; hit"));
     let pid = cluster.edge("fra").pid;
     let edge = freeze(pid.unwrap());
-    Control::for_cluster(&cluster).purge(&json!({"all": true}), "").await;
-    lose_control(&mut cluster).await;
+    Control::for_cluster(cluster).purge(&json!({"all": true}), "").await;
+    lose_control(cluster).await;
     drop(edge);
 
     eventually("the edge revalidates what it stored", WAIT_TIMEOUT, async || {
-        cached(&cluster, "/style.css").await.contains("fwd-status=304").then_some(())
+        cached(cluster, "/style.css").await.contains("fwd-status=304").then_some(())
     })
     .await;
     assert_eq!(cluster.edge("fra").pid, pid, "a restarted edge would be empty anyway");
-    done(&cluster, &["restore", file]).await;
+    done(cluster, &["restore", file]).await;
     eventually("every replica has the copy", WAIT_TIMEOUT, async || {
-        values(&cluster, "notes").await.iter().all(|found| *found == notes).then_some(())
+        values(cluster, "notes").await.iter().all(|found| *found == notes).then_some(())
     })
     .await;
-    assert!(done(&cluster, &["region", "fra"]).await.contains("drained"));
-    let again = done(&cluster, &["restore", file]).await;
+    assert!(done(cluster, &["region", "fra"]).await.contains("drained"));
+    let again = done(cluster, &["restore", file]).await;
     assert!(again.contains("has all of"), "{again}");
-    Control::for_cluster(&cluster).purge_everywhere(&json!({"url": "/style.css"})).await;
-    assert!(cached(&cluster, "/style.css").await.contains("fwd="));
+    Control::for_cluster(cluster).purge_everywhere(&json!({"url": "/style.css"})).await;
+    assert!(cached(cluster, "/style.css").await.contains("fwd="));
+}
+
+async fn start_cluster(site: &Site, options: &[&str]) -> Cluster {
+    Cluster::start(&[&[site.argument(), "--direct"], options].concat()).await
 }
 
 #[tokio::test]
-async fn a_new_single_replica_restores_a_backup() {
-    a_new_control_plane_gets_the_copy(&["--replicas", "1"]).await;
+async fn a_single_replica_restores_backups() {
+    let site = Site::small();
+    let mut cluster = start_cluster(&site, &[]).await;
+    check_running_control_plane(&cluster).await;
+    check_standard_streams(&cluster).await;
+    check_new_control_plane(&mut cluster).await;
+    check_site_that_empty_replicas_lack(&mut cluster).await;
 }
 
 #[tokio::test]
 async fn new_cp_replicas_restore_a_backup() {
-    a_new_control_plane_gets_the_copy(&["--replicas", "3"]).await;
+    let site = Site::small();
+    check_new_control_plane(&mut start_cluster(&site, &["--replicas", "3"]).await).await;
 }
 
 #[tokio::test]
 async fn new_ap_replicas_restore_a_backup_with_its_conflicts() {
-    a_new_control_plane_gets_the_copy(&["--replicas", "2", "--consistency", "ap"]).await;
+    let site = Site::small();
+    check_new_control_plane(
+        &mut start_cluster(&site, &["--replicas", "2", "--consistency", "ap"]).await,
+    )
+    .await;
 }
 
 #[tokio::test]
 async fn new_mixed_replicas_restore_a_backup() {
-    a_new_control_plane_gets_the_copy(&["--replicas", "1", "--consistency", "purges=ap"]).await;
+    let site = Site::small();
+    check_new_control_plane(
+        &mut start_cluster(&site, &["--replicas", "1", "--consistency", "purges=ap"]).await,
+    )
+    .await;
 }
 
-#[tokio::test]
-async fn a_site_that_empty_replicas_lack_returns_without_its_pages() {
+/// The site returns without its pages.
+async fn check_site_that_empty_replicas_lack(cluster: &mut Cluster) {
     let origin = ScriptedOrigin::start().await;
     let url = origin.url();
-    let mut cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
-    let file = cluster.home().join("control.json");
+    let file = cluster.home().join("shop.json");
     let file = file.to_str().unwrap();
     let edge = cluster.edge("fra").url.clone();
     let get = async |host: &str, path: &str| {
@@ -155,18 +169,18 @@ async fn a_site_that_empty_replicas_lack_returns_without_its_pages() {
     let paths = ["/other", "/purged"];
     origin.script_default(ok("page").header("cache-control", "max-age=3600"));
     origin.script("/never", status(418));
-    done(&cluster, &["site", "add", "shop", "shop", "--origin", &url]).await;
+    done(cluster, &["site", "add", "shop", "shop", "--origin", &url]).await;
     wait_for_status("shop", 418).await;
     for path in paths {
         assert_eq!(get("shop", path).await.text(), "page");
     }
-    done(&cluster, &["backup", file]).await;
+    done(cluster, &["backup", file]).await;
     origin.script_default(status(503));
 
-    lose_control(&mut cluster).await;
+    lose_control(cluster).await;
     wait_for_status("shop", 404).await; // from the default site
-    done(&cluster, &["purge", "http://shop/purged"]).await;
-    done(&cluster, &["restore", file, "--replace"]).await;
+    done(cluster, &["purge", "http://shop/purged"]).await;
+    done(cluster, &["restore", file, "--replace"]).await;
 
     wait_for_status("shop", 418).await;
     for path in paths {
@@ -174,44 +188,40 @@ async fn a_site_that_empty_replicas_lack_returns_without_its_pages() {
     }
 }
 
-#[tokio::test]
-async fn a_running_control_plane_restores_a_backup_and_keeps_its_purges() {
-    let (site, home) = (Site::small(), tempfile::tempdir().unwrap());
-    let file = home.path().join("control.json");
+/// It restores a backup and keeps its purges.
+async fn check_running_control_plane(cluster: &Cluster) {
+    let file = cluster.home().join("running.json");
     let file = file.to_str().unwrap();
-    let cluster = Cluster::start(&[site.argument(), "--regions", "fra", "--replicas", "1"]).await;
-    put(&cluster, "banner", json!("old")).await;
-    done(&cluster, &["backup", file]).await;
-    put(&cluster, "banner", json!("new")).await;
-    put(&cluster, "notes", json!(1)).await;
-    cached(&cluster, "/style.css").await;
-    Control::for_cluster(&cluster).purge_everywhere(&json!({"url": "/style.css"})).await;
+    put(cluster, "banner", json!("old")).await;
+    done(cluster, &["backup", file]).await;
+    put(cluster, "banner", json!("new")).await;
+    put(cluster, "notes", json!(1)).await;
+    cached(cluster, "/style.css").await;
+    Control::for_cluster(cluster).purge_everywhere(&json!({"url": "/style.css"})).await;
 
     let refused = cluster.run(&["restore", file]).await;
     assert_eq!(refused.status.code(), Some(1));
     assert!(refused.stderr.contains("in banner, notes: use --replace"), "{refused:?}");
-    assert_eq!(values(&cluster, "banner").await, [json!(["new"])]);
+    assert_eq!(values(cluster, "banner").await, [json!(["new"])]);
 
-    done(&cluster, &["restore", file, "--replace"]).await;
-    assert_eq!(values(&cluster, "banner").await, [json!(["old"])]);
+    done(cluster, &["restore", file, "--replace"]).await;
+    assert_eq!(values(cluster, "banner").await, [json!(["old"])]);
     let gone =
-        Client::get(&format!("{}/v1/config/notes", Control::for_cluster(&cluster).url())).await;
+        Client::get(&format!("{}/v1/config/notes", Control::for_cluster(cluster).url())).await;
     assert_eq!(gone.status, 404);
-    assert!(!cached(&cluster, "/style.css").await.contains("; hit"));
-    assert_eq!(Control::for_cluster(&cluster).history().await.len(), 1);
+    assert!(!cached(cluster, "/style.css").await.contains("; hit"));
+    assert_eq!(Control::for_cluster(cluster).history().await.len(), 1);
 }
 
-#[tokio::test]
-async fn a_backup_passes_through_standard_streams() {
-    let cluster = Cluster::start(&[]).await;
-    put(&cluster, "notes/a", json!(1)).await;
+async fn check_standard_streams(cluster: &Cluster) {
+    put(cluster, "notes/a", json!(1)).await;
     let file = cluster.home().join("piped.json");
-    fs::write(&file, done(&cluster, &["backup", "-"]).await).unwrap();
-    put(&cluster, "notes/a", json!(2)).await;
+    fs::write(&file, done(cluster, &["backup", "-"]).await).unwrap();
+    put(cluster, "notes/a", json!(2)).await;
     let mut restore = Command::new(meridian_binary());
     restore.args(["restore", "-", "--replace", "--dir"]).arg(cluster.dir());
     restore.current_dir(cluster.home()).stdin(fs::File::open(file).unwrap());
     let ended = restore.output().unwrap();
     assert!(ended.status.success(), "{ended:?}");
-    assert_eq!(values(&cluster, "notes/a").await, [json!([1])]);
+    assert_eq!(values(cluster, "notes/a").await, [json!([1])]);
 }

@@ -41,24 +41,28 @@ fn write(edge: &EdgeProcess, name: &str, text: &str) {
 }
 
 #[tokio::test]
-async fn denies_100_000_networks() {
+async fn denies_a_long_list_of_networks() {
+    let count = choose_size(12_000, 100_000);
+    let address = |offset: u32| Ipv4Addr::from(0x0a00_0000 + offset).to_string();
     let origin = start_origin().await;
     let edge = EdgeProcess::start(&origin, |edge| {
         // Every other address from 10.0.0.0 on, so that none are merged.
-        let addresses = (0..100_000).map(|index| Ipv4Addr::from(0x0a00_0000 + 2 * index));
-        let deny: Vec<Network> = addresses.map(|one| one.to_string().parse().unwrap()).collect();
+        let addresses = (0..count).map(|index| address(2 * index));
+        let deny: Vec<Network> = addresses.map(|one| one.parse().unwrap()).collect();
         let rule = json!({"name": "block", "networks": {"deny": deny}});
         edge.site[0].rule.push(serde_json::from_value(rule).unwrap());
         edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()].into();
     })
     .await;
-    let rows = [("10.0.0.0", 403), ("10.1.0.1", 200), ("10.3.13.62", 403), ("10.3.13.64", 200)];
-    for (client, want) in rows {
-        let reply = Client::get_with(edge.url(), &[("x-forwarded-for", client)]).await;
+    let rows = [(0, 403), (count + 1, 200), (2 * count - 2, 403), (2 * count, 200)];
+    for (offset, want) in rows {
+        let client = address(offset);
+        let reply = Client::get_with(edge.url(), &[("x-forwarded-for", &client)]).await;
         assert_eq!(reply.status, want, "{client}");
     }
     let explained = Client::get(&format!("{}/v1/explain?url=/", edge.admin())).await;
-    assert!(explained.text().contains("and 99980 more"), "{}", explained.body.len());
+    let rest = format!("and {} more", count - 20);
+    assert!(explained.text().contains(&rest), "{}", explained.body.len());
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@ use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
 use meridian_tests::many_sites::{format_host, put_sites, start_new_edge};
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 async fn check_new_edge(consistency: &str, sites: usize) {
@@ -29,11 +30,11 @@ async fn check_new_edge(consistency: &str, sites: usize) {
 }
 
 #[tokio::test]
-async fn a_new_edge_gets_over_a_thousand_sites_in_one_batch() {
-    check_new_edge("cp", 1_001).await;
+async fn a_new_edge_gets_many_sites_in_one_batch() {
+    check_new_edge("cp", choose_size(150, 1_001)).await;
 }
 
 #[tokio::test]
 async fn a_new_edge_gets_sites_outside_the_log_in_one_batch() {
-    check_new_edge("purges=cp,config=ap", 50).await;
+    check_new_edge("purges=cp,config=ap", choose_size(20, 50)).await;
 }

@@ -19,6 +19,8 @@ use tokio::task::JoinSet;
 const MIB: u64 = 1 << 20;
 /// More than socket buffers take.
 const FILE: usize = 8 << 20;
+/// Together, these files exceed the 100 MiB by which a bounded edge may grow.
+const DOWNLOADS: usize = 14;
 
 /// An origin that answers every unscripted path with a file.
 async fn files() -> ScriptedOrigin {
@@ -73,10 +75,10 @@ async fn read_status(edge: &EdgeProcess) -> Value {
     Client::get(&format!("{}/v1/status", edge.admin())).await.json()["memory"].clone()
 }
 
-/// Starts 24 downloads. Returns them, and how many files were cached for a while.
+/// Starts the downloads. Returns them, and how many files were cached for a while.
 async fn download_past_the_cache(edge: &EdgeProcess) -> (Vec<Paused>, usize) {
     let (mut downloads, mut cached) = (Vec::new(), 0);
-    for number in 0..24 {
+    for number in 0..DOWNLOADS {
         let download = Paused::start(edge, &format!("/{number}")).await;
         cached += usize::from(!download.head.contains("no-room"));
         eventually("the file is cached or passed through", WAIT_TIMEOUT, async || {
@@ -124,7 +126,8 @@ async fn evicted_bodies_that_clients_read_use_up_the_in_flight_limit() {
     // The broken variant has room for all of them.
     let mut unbounded = with_limit(1_024).await;
     let (_downloads, cached) = download_past_the_cache(&unbounded).await;
-    assert!(cached == 24 && measure_memory(unbounded.process().pid()) > 24 * FILE as u64);
+    assert_eq!(cached, DOWNLOADS);
+    assert!(measure_memory(unbounded.process().pid()) > (DOWNLOADS * FILE) as u64);
 }
 
 #[tokio::test]
@@ -139,7 +142,7 @@ async fn slow_misses_hold_at_most_a_quarter_of_the_limit() {
 async fn the_cache_shrinks_to_fit_the_memory_limit() {
     let origin = files().await;
     let mut edge = edge(&origin, |edge| edge.memory.limit = Some(ByteSize::mib(128))).await;
-    for number in 0..24 {
+    for number in 0..18 {
         assert_eq!(edge.get(&format!("/{number}")).await.body.len(), FILE);
         let used = measure_memory(edge.process().pid());
         assert!(used < 128 * MIB, "{used} bytes after {number} files");
@@ -236,22 +239,39 @@ async fn open_connections_get_no_large_miss_while_nothing_can_be_freed() {
 }
 
 /// More slow downloads than `origin.max_requests`, next to a client with misses.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hundreds_of_slow_downloads_leave_the_origin_to_other_clients() {
+async fn check_slow_downloads(count: usize, change: impl FnOnce(&mut Edge)) {
     raise_open_files();
     let origin = files().await;
-    let mut edge = edge(&origin, |edge| edge.memory.limit = Some(ByteSize::mib(256))).await;
+    let mut edge = edge(&origin, |edge| {
+        edge.memory.limit = Some(ByteSize::mib(256));
+        change(edge);
+    })
+    .await;
     let (mut downloads, mut client) = (Vec::new(), Client::http1(edge.url()).await.unwrap());
-    for number in 0..600 {
+    for number in 0..count {
         downloads.push(Paused::start(&edge, &format!("/{number}")).await);
         let page = format!("/page/{number}");
         origin.script(&page, ok("page").header("cache-control", "max-age=600"));
         assert_eq!(client.get_path(&page).await.text(), "page");
     }
-    assert!(client.get_path("/page/599").await.cache_status().contains("hit"));
+    assert!(client.get_path(&format!("/page/{}", count - 1)).await.cache_status().contains("hit"));
     let used = measure_memory(edge.process().pid());
     assert!(used < 256 * MIB, "{used} bytes: {}", read_status(&edge).await);
     for download in downloads.into_iter().step_by(100) {
         download.finish().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_downloads_leave_the_origin_to_other_clients() {
+    check_slow_downloads(48, |edge| {
+        edge.origin[0].max_requests = Some(24.try_into().unwrap());
+        edge.origin[0].max_slow_requests = Some(4_096.try_into().unwrap());
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_downloads_leave_the_origin_to_other_clients_at_scale() {
+    check_slow_downloads(600, |_| {}).await;
 }

@@ -16,6 +16,7 @@ use meridian_tests::edge::{EdgeProcess, bound_address, reserve_port};
 use meridian_tests::init_cluster::InitCluster;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::process::{Process, Signal};
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled};
 use serde_json::json;
 use tokio::net::UnixDatagram;
@@ -83,7 +84,7 @@ async fn reloads_under_load_lose_no_request() {
     for client in 0..CLIENTS {
         clients.spawn(ask(edge.url().to_owned(), client, Arc::clone(&stop), Arc::clone(&asked)));
     }
-    for round in 1..=10_u32 {
+    for round in 1..=choose_size(3_u32, 10) {
         let before = asked.load(Ordering::Relaxed);
         write(&edge, |config| {
             config.site[0].rule = vec![says(&format!("X-Round: {round}"))];

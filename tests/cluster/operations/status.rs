@@ -46,6 +46,15 @@ async fn wait_for_all(target: &[&str], want: &[&str]) {
     .await;
 }
 
+/// Waits until the node at `admin` reports a problem. This costs less than repeating the command.
+async fn wait_for_report(admin: &str, code: &str) {
+    let url = format!("{admin}/v1/status");
+    eventually(format!("{admin} reports {code}"), WAIT_TIMEOUT, async || {
+        Client::try_get(&url).await.ok()?.text().contains(&format!("\"{code}\"")).then_some(())
+    })
+    .await;
+}
+
 async fn reload(url: &str, token: &str) -> u16 {
     let (url, bearer) = (format!("{url}/v1/reload"), format!("Bearer {token}"));
     let headers = [("authorization", bearer.as_str())];
@@ -53,13 +62,25 @@ async fn reload(url: &str, token: &str) -> u16 {
 }
 
 #[tokio::test]
-async fn a_rejected_site_is_reported_even_if_only_a_replica_is_reachable() {
-    let mut cluster = Cluster::start(&["--regions", "fra,nrt"]).await;
+async fn problems_are_found_with_an_incomplete_view_of_the_cluster() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(status(404));
+    let mut cluster = Cluster::start(&[&origin.url(), "--regions", "fra,nrt"]).await;
+    assert_eq!(
+        check(&["--dir", cluster.dir().to_str().unwrap()]).await,
+        [""; 0],
+        "just after `up`"
+    );
+    check_static_description(&cluster).await;
+    check_rejected_site(&mut cluster).await;
+}
+
+/// It is reported even if only a replica is reachable.
+async fn check_rejected_site(cluster: &mut Cluster) {
     let dir = cluster.dir().to_str().unwrap().to_owned();
-    assert_eq!(check(&["--dir", &dir]).await, [""; 0], "just after `up`");
 
     let closed = reserve_port();
-    reconfigure(&mut cluster, |node| {
+    reconfigure(cluster, |node| {
         if node.contains_key("control") {
             node.insert(
                 "admin_url".to_owned(),
@@ -75,7 +96,7 @@ async fn a_rejected_site_is_reported_even_if_only_a_replica_is_reachable() {
     // Through the API, because `config put` checks the origins itself.
     let put_site = async |origin: &str| {
         let body = json!({"value": {"hosts": ["shop.example"], "origins": [origin]}}).to_string();
-        let reply = Control::for_cluster(&cluster)
+        let reply = Control::for_cluster(cluster)
             .call(Method::PUT, "/v1/config/site/shop", &[], body)
             .await;
         assert!(reply.status.is_success(), "{}", reply.text());
@@ -107,12 +128,15 @@ async fn one_replica_reports_the_other_replicas_and_lost_nodes() {
     assert_eq!(reload(&controls[1].url, &cluster.token()).await, 200);
 
     let frozen = freeze(cluster.edge("fra").pid.unwrap());
+    wait_for_report(&controls[0].url, "edge_down").await;
     wait_for_all(&target, &["control-1 edge_down fra-1"]).await;
     drop(frozen);
 
     let frozen = [1, 2].map(|at| freeze(controls[at].pid.unwrap()));
     let want = ["control-1 no_quorum", "control-1 replica_unreachable control-2"];
+    wait_for_report(&controls[0].url, "no_quorum").await;
     wait_for_all(&target, &want).await;
+    wait_for_report(cluster.edge("fra").admin(), "control_unreachable").await;
     wait_for_all(&[cluster.edge("fra").admin()], &["fra-1 control_unreachable"]).await;
     drop(frozen);
     wait_for_exactly(&target, &[]).await;
@@ -131,7 +155,10 @@ async fn a_front_door_reports_what_it_cannot_reach() {
 
     let frozen = freeze(edge.pid.unwrap());
     tokio::select! {
-        () = wait_for_all(&remote, &["front edge_unreachable fra-1"]) => {}
+        () = async {
+            wait_for_report(admin, "edge_unreachable").await;
+            wait_for_all(&remote, &["front edge_unreachable fra-1"]).await;
+        } => {}
         never = async {
             drop(Client::try_get(&file.site).await);
             std::future::pending().await
@@ -139,17 +166,16 @@ async fn a_front_door_reports_what_it_cannot_reach() {
     }
     drop(frozen);
     let frozen = freeze(file.controls[0].pid.unwrap());
+    wait_for_report(admin, "control_unreachable").await;
     wait_for_all(&local, &["front control_unreachable"]).await;
     drop(frozen);
     wait_for_exactly(&local, &[]).await;
 }
 
-/// `cluster.json` of containers is written once, and nothing keeps it current.
-#[tokio::test]
-async fn a_static_description_finds_added_edges_and_stopped_front_doors() {
-    let (origin, home) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
-    origin.script_default(status(404));
-    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,nrt"]).await;
+/// `cluster.json` of containers is written once, and nothing keeps it current. Added edges and
+/// stopped front doors are found anyway.
+async fn check_static_description(cluster: &Cluster) {
+    let home = tempfile::tempdir().unwrap();
     let closed = reserve_port();
     let mut listed: Value =
         serde_json::from_slice(&fs::read(cluster.dir().join("cluster.json")).unwrap()).unwrap();

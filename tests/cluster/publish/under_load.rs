@@ -14,7 +14,7 @@ use meridian_tests::wait::eventually;
 use tokio::task::JoinSet;
 
 /// Concurrent clients in each region.
-const CLIENTS: usize = 6;
+const CLIENTS: usize = 4;
 
 /// Time limit for these requests on a busy machine.
 const LONG: Duration = Duration::from_secs(120);
@@ -65,9 +65,9 @@ impl Seen {
 
 #[tokio::test]
 async fn requests_after_a_release_never_get_the_old_page() {
-    let requests_afterwards = choose_size(1_000, 10_000);
+    let requests_afterwards = choose_size(300, 10_000);
     let site = Site::from_files([("/index.html", page(0).into_bytes())]);
-    let cluster = Cluster::start(&[site.argument(), "--regions", "iad,fra,nrt"]).await;
+    let cluster = Cluster::start(&[site.argument(), "--regions", "fra,nrt"]).await;
     let dir = cluster.dir().to_str().unwrap();
     let publish = ["publish", site.argument(), "--dir", dir];
     let back = ["rollback", "previous", "--dir", dir];

@@ -40,57 +40,56 @@ async fn a_forgotten_key_purges_again() {
 }
 
 #[tokio::test]
-async fn a_partitioned_replica_does_not_claim_to_know_all_edges() {
-    for classes in ["ap", "purges=ap"] {
-        let cluster =
-            Cluster::with_default_timeouts(&["--replicas", "2", "--consistency", classes]).await;
-        let control = Control::for_cluster(&cluster);
-        control.purge_everywhere(&json!({"tag": "first"})).await;
-        // The edge stays with control-1, which cannot see whether others register at control-2.
-        for command in ["net cut control-2 control-1", "net cut control-2 fra-1"] {
-            assert!(run(&cluster, command).await.status.success());
-        }
-        let receipt = control.purge_everywhere(&json!({"tag": "a"})).await;
-        let token = cluster.token();
-        let purge = async |wait: &str, timeout: &str| {
-            let words = [
-                "purge",
-                "--all",
-                "--control",
-                control.url(),
-                "--wait",
-                wait,
-                "--timeout",
-                timeout,
-            ];
-            Process::run_with(&[("MERIDIAN_TOKEN", &token)], &words).await
-        };
-        let waits: &[&str] = if classes == "ap" { &["effective", "region:fra"] } else { &[] };
-        for wait in waits {
-            let ended = eventually("the purge is accepted in time", WAIT_TIMEOUT, async || {
-                Some(purge(wait, "500ms").await).filter(|ended| !ended.stdout.is_empty())
-            })
-            .await;
-            assert_eq!(ended.status.code(), Some(1), "{ended:?}");
-            assert!(ended.stderr.contains("only unreachable replicas know"), "{ended:?}");
-        }
-        assert_eq!(receipt["edges"]["partial"], true, "{classes}: {receipt}");
-        let ended = purge("quorum", "60s").await;
-        assert!(
-            ended.status.success() && ended.stdout.contains("unreachable replicas"),
-            "{ended:?}"
-        );
-
-        assert!(run(&cluster, "net heal").await.status.success());
-        let ended = purge("effective", "60s").await;
-        assert!(ended.status.success(), "{classes}: {ended:?}");
-    }
+async fn partitioned_replicas_deliver_purges_and_claim_no_more() {
+    let mut cluster =
+        Cluster::with_default_timeouts(&["--replicas", "2", "--consistency", "ap"]).await;
+    check_partial_knowledge(&cluster, "ap").await;
+    check_purges_from_both_sides(&cluster).await;
+    check_edge_registered_across_partition(&mut cluster).await;
 }
 
 #[tokio::test]
-async fn an_edge_gets_purges_from_both_sides_of_a_partition() {
-    let cluster = Cluster::with_default_timeouts(&["--replicas", "2", "--consistency", "ap"]).await;
-    let replicas = Control::all(&cluster);
+async fn a_partitioned_replica_with_cp_config_does_not_claim_to_know_all_edges() {
+    let cluster =
+        Cluster::with_default_timeouts(&["--replicas", "2", "--consistency", "purges=ap"]).await;
+    check_partial_knowledge(&cluster, "purges=ap").await;
+}
+
+/// A partitioned replica does not claim to know all edges.
+async fn check_partial_knowledge(cluster: &Cluster, classes: &str) {
+    let control = Control::for_cluster(cluster);
+    control.purge_everywhere(&json!({"tag": "first"})).await;
+    // The edge stays with control-1, which cannot see whether others register at control-2.
+    for command in ["net cut control-2 control-1", "net cut control-2 fra-1"] {
+        assert!(run(cluster, command).await.status.success());
+    }
+    let receipt = control.purge_everywhere(&json!({"tag": "a"})).await;
+    let token = cluster.token();
+    let purge = async |wait: &str, timeout: &str| {
+        let words =
+            ["purge", "--all", "--control", control.url(), "--wait", wait, "--timeout", timeout];
+        Process::run_with(&[("MERIDIAN_TOKEN", &token)], &words).await
+    };
+    let waits: &[&str] = if classes == "ap" { &["effective", "region:fra"] } else { &[] };
+    for wait in waits {
+        let ended = eventually("the purge is accepted in time", WAIT_TIMEOUT, async || {
+            Some(purge(wait, "500ms").await).filter(|ended| !ended.stdout.is_empty())
+        })
+        .await;
+        assert_eq!(ended.status.code(), Some(1), "{ended:?}");
+        assert!(ended.stderr.contains("only unreachable replicas know"), "{ended:?}");
+    }
+    assert_eq!(receipt["edges"]["partial"], true, "{classes}: {receipt}");
+    let ended = purge("quorum", "60s").await;
+    assert!(ended.status.success() && ended.stdout.contains("unreachable replicas"), "{ended:?}");
+
+    assert!(run(cluster, "net heal").await.status.success());
+    let ended = purge("effective", "60s").await;
+    assert!(ended.status.success(), "{classes}: {ended:?}");
+}
+
+async fn check_purges_from_both_sides(cluster: &Cluster) {
+    let replicas = Control::all(cluster);
     for replica in &replicas {
         replica.purge_everywhere(&json!({"tag": "before"})).await;
     }
@@ -99,19 +98,18 @@ async fn an_edge_gets_purges_from_both_sides_of_a_partition() {
     for replica in replicas.iter().chain(&replicas) {
         replica.purge_everywhere(&json!({"tag": "during"})).await;
     }
+    cluster.net(&["heal"]).await;
 }
 
-#[tokio::test]
-async fn no_command_succeeds_without_an_edge_that_registered_across_a_partition() {
-    let mut cluster =
-        Cluster::with_default_timeouts(&["--replicas", "2", "--consistency", "ap"]).await;
-    let control = Control::for_cluster(&cluster);
+/// No command succeeds without that edge.
+async fn check_edge_registered_across_partition(cluster: &mut Cluster) {
+    let control = Control::for_cluster(cluster);
     control.purge_everywhere(&json!({"tag": "before"})).await;
     // Unchanged, so that only the purge is pending.
     let file = cluster.home().join("site.toml");
     std::fs::write(&file, cluster.run_ok(&["site", "get", "default"]).await).unwrap();
     let put = format!("site put default {}", file.display());
-    assert!(run(&cluster, &put).await.status.success());
+    assert!(run(cluster, &put).await.status.success());
     for node in ["control-2", "fra-1"] {
         cluster.net(&["cut", "control-1", node]).await;
     }

@@ -27,12 +27,18 @@ async fn warm(edge: &Node, path: &str) {
     assert!(reply.is_hit(), "{path} at {}: {reply:?}", edge.name);
 }
 
-/// An edge that gets no purges, because it is frozen or its link is cut.
 #[tokio::test]
-async fn isolated_edges_are_named_and_catch_up() {
+async fn purges_are_created_once_and_name_the_edges_that_lack_them() {
     let origin = ScriptedOrigin::start().await;
     script(&origin, "/page", "page");
     let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,iad,nrt"]).await;
+    check_requests_with_one_key(&cluster).await;
+    check_plugin_answers(&cluster).await;
+    check_isolated_edge(&cluster).await;
+}
+
+/// An edge that gets no purges, because it is frozen or its link is cut, is named and catches up.
+async fn check_isolated_edge(cluster: &Cluster) {
     let away = cluster.edge("nrt");
     for stands_still in [true, false] {
         warm(&away, "/page").await;
@@ -40,23 +46,22 @@ async fn isolated_edges_are_named_and_catch_up() {
         if !stands_still {
             cluster.net(&["cut", &away.name, "control"]).await;
         }
-        let id = purge_without(&cluster, &away, &format!("frozen-{stands_still}")).await;
+        let id = purge_without(cluster, &away, &format!("frozen-{stands_still}")).await;
         if !stands_still {
             assert!(away.get("/page").await.is_hit(), "it cannot know of the purge");
             cluster.net(&["heal"]).await;
         }
         drop(frozen);
-        Control::for_cluster(&cluster).wait_until_applied(&id, WAIT_TIMEOUT).await;
+        Control::for_cluster(cluster).wait_until_applied(&id, WAIT_TIMEOUT).await;
         assert!(!away.get("/page").await.is_hit(), "a purged page was a hit afterwards");
         assert!(away.get("/page").await.is_hit());
     }
 }
 
-#[tokio::test]
-async fn a_plugin_gets_its_200_only_when_every_edge_has_applied_the_purge() {
-    let origin = ScriptedOrigin::start().await;
-    script(&origin, "/page", "page");
-    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,nrt", "--replicas", "1"]).await;
+/// A plugin gets its 200 only when every edge has applied the purge.
+async fn check_plugin_answers(cluster: &Cluster) {
+    let control = Control::for_cluster(cluster);
+    let earlier = control.history().await.len();
     let (near, far) = (cluster.edge("fra"), cluster.edge("nrt"));
     let plugin = Control::for_url(&near.url, &cluster.token());
     let purge = async || {
@@ -67,7 +72,7 @@ async fn a_plugin_gets_its_200_only_when_every_edge_has_applied_the_purge() {
     let reply = purge().await;
     assert_eq!(
         (reply.status.as_u16(), &reply.json()["edges"]["acked"]),
-        (200, &json!(2)),
+        (200, &json!(3)),
         "{reply:?}"
     );
     assert!(!far.get("/page").await.is_hit());
@@ -78,10 +83,9 @@ async fn a_plugin_gets_its_200_only_when_every_edge_has_applied_the_purge() {
     assert_eq!((reply.status.as_u16(), &receipt["applied"]), (202, &json!(false)), "{reply:?}");
     assert_eq!(receipt["edges"]["pending"], json!(["nrt-1"]));
     drop(frozen);
-    let control = Control::for_cluster(&cluster);
     control.wait_until_applied(receipt["id"].as_str().unwrap(), WAIT_TIMEOUT).await;
     assert!(!far.get("/page").await.is_hit());
-    assert_eq!(control.history().await.len(), 2, "a wait is no further purge");
+    assert_eq!(control.history().await.len(), earlier + 2, "a wait is no further purge");
 }
 
 /// Purges while one of three edges is away, by API and by command, and returns the id of the last purge.
@@ -123,10 +127,9 @@ async fn purge_without(cluster: &Cluster, away: &Node, key: &str) -> String {
     receipt["id"].as_str().unwrap().to_owned()
 }
 
-#[tokio::test]
-async fn a_hundred_requests_with_one_key_create_one_purge() {
-    let cluster = Cluster::start(&["--regions", "fra"]).await;
-    let control = Control::for_cluster(&cluster);
+/// A hundred requests create one purge, the first of the cluster.
+async fn check_requests_with_one_key(cluster: &Cluster) {
+    let control = Control::for_cluster(cluster);
     let mut clients = JoinSet::new();
     for _ in 0..100 {
         let control = control.clone();
@@ -156,53 +159,54 @@ async fn a_hundred_requests_with_one_key_create_one_purge() {
     assert_eq!(control.history().await.len(), 1);
 }
 
-/// Persistent writers while the control node is killed repeatedly: each purge is in the history
-/// once, whatever answers were lost.
-#[tokio::test]
-async fn killing_the_control_node_loses_and_duplicates_no_purge() {
-    LocalSet::new().run_until(writing_while_killing()).await;
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn purges_outlast_failures_of_the_control_node_and_its_link() {
+    let origin = ScriptedOrigin::start().await;
+    let mut cluster = Cluster::start(&[&origin.url()]).await;
+    LocalSet::new().run_until(check_writers_during_kills(&mut cluster)).await;
+    check_many_missed_purges(&origin, &cluster).await;
+    check_restored_control_node(&origin, &mut cluster).await;
 }
 
-async fn writing_while_killing() {
+/// Persistent writers while the control node is killed repeatedly: each purge is in the history
+/// once, whatever answers were lost.
+async fn check_writers_during_kills(cluster: &mut Cluster) {
     const WRITERS: usize = 8;
-    const DEATHS: usize = 10;
-    let mut cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
-    let control = Control::for_cluster(&cluster);
+    let deaths = choose_size(3, 10);
+    let control = Control::for_cluster(cluster);
     let writers = Writers::start(std::slice::from_ref(&control), WRITERS);
-    for _ in 0..DEATHS {
+    for _ in 0..deaths {
         writers.wait_for_more(WRITERS + 1).await;
         let killed = cluster.kill("control-1");
         cluster.wait_for_restart(&killed).await;
     }
     let accepted = writers.stop().await;
     assert_each_once(&control.history().await, &accepted);
-    assert!(accepted.len() > DEATHS * WRITERS, "{}", accepted.len());
+    assert!(accepted.len() > deaths * WRITERS, "{}", accepted.len());
     control.purge_everywhere(&json!({"tag": "last"})).await;
 }
 
 /// An edge gets exactly the purges that it missed: the other half of its responses stays.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn catches_up_exactly_with_many_missed_purges() {
-    const PAGES: usize = 100;
+async fn check_many_missed_purges(origin: &ScriptedOrigin, cluster: &Cluster) {
     const BATCHES: usize = 90;
-    let single_purges = choose_size(1_000, 10_000); // with the batches, more than a page of the log
+    let pages = choose_size(20, 100);
+    let single_purges = choose_size(950, 10_000); // with the batches, more than a page of the log
     let batch_size = choose_size(20, 1_000);
-    let origin = ScriptedOrigin::start().await;
-    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,nrt"]).await;
-    let control = Control::for_cluster(&cluster);
-    let away = cluster.edge("nrt");
-    let paths: Vec<String> = (0..PAGES).map(|at| format!("/page/{at}")).collect();
+    let control = Control::for_cluster(cluster);
+    let away = cluster.edge("fra");
+    let applied_before = metric(away.admin(), "edge_purge_operations_total").await;
+    let paths: Vec<String> = (0..pages).map(|at| format!("/page/{at}")).collect();
     for (at, path) in paths.iter().enumerate() {
-        script(&origin, path, &format!("page-{at}"));
+        script(origin, path, &format!("page-{at}"));
         warm(&away, path).await;
     }
 
     cluster.net(&["cut", &away.name, "control"]).await;
     // Every other page: half of them in single purges, half in a batch.
-    let mut alone: Vec<String> = (0..PAGES).step_by(4).map(|at| format!("page-{at}")).collect();
+    let mut alone: Vec<String> = (0..pages).step_by(4).map(|at| format!("page-{at}")).collect();
     alone.extend((alone.len()..single_purges).map(|at| format!("alone-{at}")));
     order_alone(&control, alone).await;
-    let mut of_pages = (2..PAGES).step_by(4).map(|at| format!("page-{at}"));
+    let mut of_pages = (2..pages).step_by(4).map(|at| format!("page-{at}"));
     let batches = (0..BATCHES).map(|batch| {
         let others = (0..).map(|at| format!("batch-{batch}-{at}"));
         let tags = of_pages.next().into_iter().chain(others).take(batch_size);
@@ -223,7 +227,7 @@ async fn catches_up_exactly_with_many_missed_purges() {
         assert_eq!(reply.is_hit(), at % 2 == 1, "{path}: {reply:?}");
     }
     let applied = metric(away.admin(), "edge_purge_operations_total").await;
-    assert_eq!(applied, (single_purges + BATCHES + 1) as f64, "each once");
+    assert_eq!(applied - applied_before, (single_purges + BATCHES + 1) as f64, "each once");
     assert_eq!(metric(away.admin(), "edge_purge_drops_total").await, 0.0);
 }
 
@@ -242,15 +246,11 @@ async fn order_alone(control: &Control, tags: Vec<String>) {
 
 /// A control node restored from a backup does not know its latest purges, so edges revalidate
 /// everything once. A normal restart costs nothing.
-#[tokio::test]
-async fn restoring_the_control_node_revalidates_everything_once() {
-    let origin = ScriptedOrigin::start().await;
-    script(&origin, "/page", "page");
-    let words = [&origin.url(), "--regions", "fra,iad", "--replicas", "1"];
-    let mut cluster = Cluster::start(&words).await;
-    let control = Control::for_cluster(&cluster);
+async fn check_restored_control_node(origin: &ScriptedOrigin, cluster: &mut Cluster) {
+    script(origin, "/page", "page");
+    let control = Control::for_cluster(cluster);
     let edges = cluster.file().edges;
-    script(&origin, "/purged", "purged");
+    script(origin, "/purged", "purged");
     // The copy has this purge, which must not apply a second time.
     control.purge_everywhere(&json!({"tag": "page"})).await;
     for edge in &edges {

@@ -153,42 +153,54 @@ async fn a_shield_that_restarts_after_an_election_is_used() {
 async fn an_owner_that_restarts_after_its_only_replica_is_used() {
     for consistency in ["cp", "ap"] {
         let layout = ["--regions", "fra", "--edges", "2", "--replicas", "1"];
-        let mut tiers = Tiers::start("fra-2", &layout, &["--consistency", consistency]).await;
+        let mut tiers =
+            Tiers::start("fra-2", &layout, &["--consistency", consistency, "--direct"]).await;
         tiers.restart_leader_and_parent().await;
         tiers.assert_parent_is_used().await;
     }
 }
 
-/// In the end both edges have the same origin, so only the cursor shows what the shield has missed.
 #[tokio::test]
-async fn a_lagging_shield_is_bypassed_only_after_a_change_that_purges() {
-    for consistency in ["cp", "ap"] {
-        let mut tiers = Tiers::start_with_site(consistency).await;
-        assert_eq!(tiers.child.get("/page").await.text(), "old");
-        tiers.change_links(&["cut", "iad-1", "control"]).await;
-        tiers.put_site(&tiers.origin.url()).await;
-        tiers.assert_parent_is_used().await;
-
-        let standby = start_origin("standby").await;
-        tiers.put_site(&standby.url()).await;
-        publish(&tiers.origin, "new");
-        tiers.put_site(&tiers.origin.url()).await;
-        let reply = tiers.child.get("/page").await;
-        assert_eq!(reply.text(), "new", "{consistency}: {}", reply.cache_statuses());
-    }
+async fn a_lagging_shield_gives_no_page_of_a_changed_site() {
+    let mut tiers = Tiers::start_with_site("cp").await;
+    check_bypass_after_purging_change(&mut tiers, "cp").await;
+    tiers.change_links(&["heal"]).await;
+    tiers.purge_everywhere().await;
+    tiers.wait_for_site(&tiers.parent).await;
+    publish(&tiers.origin, "old");
+    tiers.assert_parent_is_used().await;
+    check_replaced_origin(&mut tiers, "cp").await;
 }
 
 #[tokio::test]
-async fn a_lagging_shield_leaves_no_page_of_a_replaced_origin() {
-    for consistency in ["cp", "purges=cp,config=ap"] {
-        let mut tiers = Tiers::start_with_site(consistency).await;
-        assert_eq!(tiers.child.get("/cached").await.text(), "old");
-        tiers.change_links(&["cut", "iad-1", "control"]).await;
-        let replacement = start_origin("new").await;
-        tiers.put_site(&replacement.url()).await;
-        for path in ["/cached", "/uncached", "/cached", "/uncached"] {
-            let reply = tiers.child.get(path).await;
-            assert_eq!(reply.text(), "new", "{consistency} {path}: {}", reply.cache_statuses());
-        }
+async fn a_lagging_shield_gives_no_page_of_a_site_outside_the_log() {
+    check_bypass_after_purging_change(&mut Tiers::start_with_site("ap").await, "ap").await;
+    let mixed = "purges=cp,config=ap";
+    check_replaced_origin(&mut Tiers::start_with_site(mixed).await, mixed).await;
+}
+
+/// In the end both edges have the same origin, so only the cursor shows what the shield has missed.
+async fn check_bypass_after_purging_change(tiers: &mut Tiers, consistency: &str) {
+    assert_eq!(tiers.child.get("/page").await.text(), "old");
+    tiers.change_links(&["cut", "iad-1", "control"]).await;
+    tiers.put_site(&tiers.origin.url()).await;
+    tiers.assert_parent_is_used().await;
+
+    let standby = start_origin("standby").await;
+    tiers.put_site(&standby.url()).await;
+    publish(&tiers.origin, "new");
+    tiers.put_site(&tiers.origin.url()).await;
+    let reply = tiers.child.get("/page").await;
+    assert_eq!(reply.text(), "new", "{consistency}: {}", reply.cache_statuses());
+}
+
+async fn check_replaced_origin(tiers: &mut Tiers, consistency: &str) {
+    assert_eq!(tiers.child.get("/cached").await.text(), "old");
+    tiers.change_links(&["cut", "iad-1", "control"]).await;
+    let replacement = start_origin("new").await;
+    tiers.put_site(&replacement.url()).await;
+    for path in ["/cached", "/uncached", "/cached", "/uncached"] {
+        let reply = tiers.child.get(path).await;
+        assert_eq!(reply.text(), "new", "{consistency} {path}: {}", reply.cache_statuses());
     }
 }

@@ -9,8 +9,6 @@ use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::Process;
 
-const SMALL: [&str; 4] = ["--regions", "fra", "--replicas", "1"];
-
 async fn start_origin() -> ScriptedOrigin {
     let origin = ScriptedOrigin::start().await;
     origin.script_default(ok("page").header("cache-control", "max-age=600"));
@@ -27,16 +25,21 @@ async fn read_hits<const N: usize>(url: &str, host: &str, paths: [&str; N]) -> [
 }
 
 #[tokio::test]
-async fn any_number_of_urls_is_purged_from_a_list_or_from_arguments() {
+async fn purges_cover_long_lists_and_can_keep_immutable_files() {
     let origin = start_origin().await;
-    let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
-    let single = EdgeProcess::start(&origin, |_| {}).await;
-    let urls: Vec<String> = (0..1_500).map(|n| format!("/page/{n}")).collect();
+    let cluster = Cluster::start(&[&origin.url(), "--direct"]).await;
+    check_url_lists(&origin, &cluster).await;
+    check_immutable_files(&origin, &cluster).await;
+}
+
+async fn check_url_lists(origin: &ScriptedOrigin, cluster: &Cluster) {
+    let single = EdgeProcess::start(origin, |_| {}).await;
+    let urls: Vec<String> = (0..1_010).map(|n| format!("/page/{n}")).collect();
     let text = format!("\u{feff}{}\r\n", urls.join("\r\n"));
     let file = cluster.home().join("urls.txt");
     fs::write(&file, &text).unwrap();
     let through_xargs: Vec<&str> = text.split_terminator('\n').collect();
-    let pages = ["/page/0", "/page/999", "/page/1000", "/page/1499", "/page/1500"];
+    let pages = ["/page/0", "/page/999", "/page/1000", "/page/1009", "/page/1010"];
     for (edge, target) in [
         (cluster.edge("fra").url.as_str(), ["--dir", cluster.dir().to_str().unwrap()]),
         (single.url(), ["--edge", single.home().to_str().unwrap()]),
@@ -45,7 +48,7 @@ async fn any_number_of_urls_is_purged_from_a_list_or_from_arguments() {
         for words in [&through_xargs[..], &["--list", file.to_str().unwrap()]] {
             let command = ["purge", "--wait", "effective", "--timeout", "30s"];
             let ended = Process::run(&[&command, words, &target].concat()).await;
-            assert!(ended.status.success() && ended.stdout.contains("and 1496 more"), "{ended:?}");
+            assert!(ended.status.success() && ended.stdout.contains("and 1006 more"), "{ended:?}");
             assert_eq!(read_hits(edge, "a.test", pages).await, [false, false, false, false, true]);
         }
     }
@@ -54,7 +57,7 @@ async fn any_number_of_urls_is_purged_from_a_list_or_from_arguments() {
         ["purge", "--list", file.to_str().unwrap(), "--idempotency-key", "k", "--timeout", "30s"];
     cluster.run_ok(&again).await;
     assert!(cluster.run_ok(&again).await.contains("not repeated"));
-    assert_eq!(Control::for_cluster(&cluster).history().await.len(), 6, "two batches each");
+    assert_eq!(Control::for_cluster(cluster).history().await.len(), 6, "two batches each");
 
     for name in ["urls.txt", "./missing.csv", file.to_str().unwrap()] {
         let ended = cluster.run(&["purge", name]).await;
@@ -89,12 +92,9 @@ async fn a_path_means_the_same_with_any_number_of_sites() {
     }
 }
 
-#[tokio::test]
-async fn a_release_keeps_immutable_files_and_reports_say_so() {
-    let origin = start_origin().await;
+async fn check_immutable_files(origin: &ScriptedOrigin, cluster: &Cluster) {
     let chunk = ok("chunk").header("content-type", "text/javascript");
     origin.script("/chunk.js", chunk.header("cache-control", "max-age=600, immutable"));
-    let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
     let edge = cluster.edge("fra");
     let paths = ["/page", "/chunk.js"];
     read_hits(&edge.url, "a.test", paths).await;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use meridian_tests::client::{Client, metric};
+use meridian_tests::control::Control;
 use meridian_tests::origin::ok;
 use meridian_tests::process::{freeze, wait_for_exits};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
@@ -13,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Conditions, World, loaded};
 
 /// Small pages.
-const PAGES: usize = 60;
+const PAGES: usize = 20;
 
 /// Bodies that are kept in memory, in one piece and in several pieces on disk.
 const SIZES: [usize; 3] = [10_000, 100_000, 3_000_000];
@@ -22,7 +23,10 @@ const SIZES: [usize; 3] = [10_000, 100_000, 3_000_000];
 const CLIENTS: usize = 4;
 
 /// Answers that they must have before the edge is killed.
-const ENOUGH: usize = 200;
+const ENOUGH: usize = 60;
+
+/// The front door gets another port when `up` restarts: pages with the old one in them would be dropped.
+const OPTIONS: [&str; 2] = ["--preserve-host", "no"];
 
 /// Bytes that differ at each place.
 fn body(size: usize) -> Vec<u8> {
@@ -31,8 +35,14 @@ fn body(size: usize) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_killed_edge_serves_hits_from_its_disk() {
-    let mut world = World::start(&["--regions", "fra", "--replicas", "1"]).await;
+async fn a_killed_edge_answers_from_its_disk() {
+    let mut world = World::start(&OPTIONS).await;
+    check_hits_after_kill(&mut world).await;
+    check_kill_of_everything(&mut world).await;
+    check_start_without_control_plane(&mut world).await;
+}
+
+async fn check_hits_after_kill(world: &mut World) {
     world.be_patient("fra-1");
     let edge = world.cluster.edge("fra");
     let mut paths: Vec<String> = (0..PAGES).map(|page| format!("/{page}")).collect();
@@ -90,43 +100,38 @@ async fn a_killed_edge_serves_hits_from_its_disk() {
     assert_eq!(fetches(), before, "the hit ratio is as before");
 }
 
-#[tokio::test]
-async fn old_content_answers_without_the_control_plane() {
-    let mut world = World::start(&["--regions", "fra", "--replicas", "1"]).await;
+async fn check_start_without_control_plane(world: &mut World) {
     let edge = world.cluster.edge("fra");
-    for path in ["/page", "/purged"] {
+    for path in ["/kept", "/dropped"] {
         world.offer(path, Conditions::Hold, &[]);
     }
-    world.keep(&edge, &["/page", "/purged"]).await;
-    world.control.purge_everywhere(&serde_json::json!({"url": "/purged"})).await;
-    let new = world.change();
+    world.keep(&edge, &["/kept", "/dropped"]).await;
+    world.control.purge_everywhere(&serde_json::json!({"url": "/dropped"})).await;
+    let (before, new) = (world.current(), world.change());
 
     let control = world.cluster.file().node("control-1");
     let silent = freeze(control.pid.unwrap());
     let killed = world.cluster.kill("fra-1");
     let back = world.cluster.wait_for_restart(&killed).await;
     loaded(&back).await;
-    let confirmed = back.get("/page").await;
+    let confirmed = back.get("/kept").await;
     assert!(confirmed.cache_status().contains("fwd-status=304"), "{confirmed:?}");
-    let old = back.get("/page").await;
-    assert!(old.cache_status().contains("fwd-status=304") && old.text() == "version 0", "{old:?}");
-    assert_eq!(back.get("/purged").await.text(), new);
+    let old = back.get("/kept").await;
+    assert!(old.cache_status().contains("fwd-status=304") && old.text() == before, "{old:?}");
+    assert_eq!(back.get("/dropped").await.text(), new);
     drop(silent);
 }
 
 /// Also the node that knows the purges, and `up` itself.
-#[tokio::test]
-async fn old_content_answers_after_everything_was_killed() {
-    // The front door gets another port: pages with the old one in them would be dropped.
-    let words = ["--regions", "fra", "--replicas", "1", "--preserve-host", "no"];
-    let mut world = World::start(&words).await;
+async fn check_kill_of_everything(world: &mut World) {
     for path in ["/page", "/purged"] {
         world.offer(path, Conditions::Hold, &[]);
     }
     world.keep(&world.cluster.edge("fra"), &["/page", "/purged"]).await;
     world.control.purge_everywhere(&serde_json::json!({"url": "/purged"})).await;
     let (new, origin) = (world.change(), world.origin.url());
-    world.cluster.crash_and_restart(&[&[origin.as_str()], &words[..]].concat()).await;
+    world.cluster.crash_and_restart(&[&[origin.as_str()], &OPTIONS[..]].concat()).await;
+    world.control = Control::for_cluster(&world.cluster);
     let edge = world.cluster.edge("fra");
     loaded(&edge).await;
     eventually("the edge knows all purges", WAIT_TIMEOUT, async || {

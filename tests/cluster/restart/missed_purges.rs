@@ -70,10 +70,23 @@ async fn a_restarted_shield_gives_nothing_that_was_purged() {
     }
 }
 
-/// The copy does not know what the edge has invalidated since, and no control replica tells it.
 #[tokio::test]
-async fn a_folder_from_an_older_copy_brings_nothing_back() {
+async fn an_edge_keeps_its_pages_but_gets_none_from_an_older_folder() {
     let mut world = World::direct().await;
+    check_site_of_the_files(&world, 3).await;
+    check_older_folder(&mut world).await;
+}
+
+#[tokio::test]
+async fn sites_outside_the_log_lose_only_what_was_purged() {
+    let mut world = World::start(&["--direct", "--consistency", "purges=cp,config=ap"]).await;
+    check_skipped_versions(&mut world).await;
+    // Edges may skip versions, so a site that returns is purged.
+    check_site_of_the_files(&world, 1).await;
+}
+
+/// The copy does not know what the edge has invalidated since, and no control replica tells it.
+async fn check_older_folder(world: &mut World) {
     world.be_patient("fra-1");
     for path in ["/form", "/tagged"] {
         world.offer(path, Conditions::Hold, &[("surrogate-key", "page")]);
@@ -91,7 +104,7 @@ async fn a_folder_from_an_older_copy_brings_nothing_back() {
     let reply = Client::request(Method::POST, &form, &[], Bytes::new()).await;
     assert!(reply.status.is_success(), "{reply:?}");
     world.control.purge_everywhere(&json!({"tag": "page"})).await;
-    reported(&world).await;
+    reported(world).await;
     let away = world.kill("fra-1").await;
     let killed = away.killed.clone();
     fs::rename(&disk, world.cluster.dir().join("newer")).unwrap();
@@ -106,12 +119,8 @@ async fn a_folder_from_an_older_copy_brings_nothing_back() {
     world.cluster.wait_for_restart(&killed).await;
 }
 
-/// In this mode, a returning edge gets only the last version of each site.
-#[tokio::test]
-async fn an_edge_that_skips_versions_of_a_site_keeps_nothing_purged() {
-    let mode = "purges=cp,config=ap";
-    let words = ["--regions", "fra", "--replicas", "1", "--direct", "--consistency", mode];
-    let mut world = World::start(&words).await;
+/// With `config=ap`, a returning edge gets only the last version of each site.
+async fn check_skipped_versions(world: &mut World) {
     world.be_patient("fra-1");
     world.offer("/page", Conditions::Hold, &[]);
     let edge = world.cluster.edge("fra");
@@ -119,8 +128,8 @@ async fn an_edge_that_skips_versions_of_a_site_keeps_nothing_purged() {
     let sites = [("aliased", "version 1"), ("removed", "version 1"), ("same", "version 0")];
     for (name, _) in sites {
         // A change that the edge has seen must not purge the site again after the restart.
-        put_site(&world, name, &[name, "former"]).await;
-        put_site(&world, name, &[name]).await;
+        put_site(world, name, &[name, "former"]).await;
+        put_site(world, name, &[name]).await;
         world.control.purge_everywhere(&json!({"tag": "none"})).await;
         for _ in 0..REQUESTS {
             Client::get_with(&url, &[("host", name)]).await;
@@ -130,11 +139,11 @@ async fn an_edge_that_skips_versions_of_a_site_keeps_nothing_purged() {
     let away = world.kill("fra-1").await;
     let killed = away.killed.clone();
     world.change();
-    put_site(&world, "aliased", &["alias", "aliased"]).await;
+    put_site(world, "aliased", &["alias", "aliased"]).await;
     world.control.purge(&json!({"host": "alias"}), "ack=none").await;
     world.cluster.run_ok(&["site", "remove", "removed"]).await;
     for (name, _) in sites {
-        put_site(&world, name, &[name]).await;
+        put_site(world, name, &[name]).await;
     }
     drop(away);
     loaded(&world.cluster.wait_for_restart(&killed).await).await;
@@ -144,24 +153,18 @@ async fn an_edge_that_skips_versions_of_a_site_keeps_nothing_purged() {
     }
 }
 
-#[tokio::test]
-async fn a_site_of_the_files_keeps_its_pages_when_it_is_put_and_removed() {
-    for mode in ["cp", "purges=cp,config=ap"] {
-        let words = ["--regions", "fra", "--replicas", "1", "--direct", "--consistency", mode];
-        let world = World::start(&words).await;
-        world.offer("/page", Conditions::Hold, &[]);
-        let url = format!("{}/page", world.cluster.edge("fra").url);
-        let file = world.cluster.home().join("site.toml");
-        fs::write(&file, world.cluster.run_ok(&["site", "get", "default"]).await).unwrap();
-        Client::get(&url).await;
-        let put = ["site", "put", "default", file.to_str().unwrap()];
-        // With `config=ap`, edges may skip versions, so a site that returns is purged.
-        let rounds = if mode == "cp" { 3 } else { 1 };
-        for command in [&put[..], &["site", "remove", "default"]].repeat(rounds) {
-            world.cluster.run_ok(command).await;
-            world.control.purge_everywhere(&json!({"tag": "none"})).await;
-            assert!(Client::get(&url).await.is_hit(), "{mode}: {command:?}");
-        }
+/// It keeps its pages when it is put and removed.
+async fn check_site_of_the_files(world: &World, rounds: usize) {
+    world.offer("/page", Conditions::Hold, &[]);
+    let url = format!("{}/page", world.cluster.edge("fra").url);
+    let file = world.cluster.home().join("site.toml");
+    fs::write(&file, world.cluster.run_ok(&["site", "get", "default"]).await).unwrap();
+    Client::get(&url).await;
+    let put = ["site", "put", "default", file.to_str().unwrap()];
+    for command in [&put[..], &["site", "remove", "default"]].repeat(rounds) {
+        world.cluster.run_ok(command).await;
+        world.control.purge_everywhere(&json!({"tag": "none"})).await;
+        assert!(Client::get(&url).await.is_hit(), "{command:?}");
     }
 }
 

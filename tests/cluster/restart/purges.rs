@@ -5,6 +5,7 @@ use http::Method;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::{Node, address};
 use meridian_tests::origin::status;
+use meridian_tests::size::choose_size;
 use serde_json::{Value, json};
 
 use super::{Conditions, World, first, loaded};
@@ -74,25 +75,38 @@ fn rounds(host: &str) -> Vec<(Vec<Value>, EffectOn)> {
     ]
 }
 
-async fn play(when: When) {
+#[tokio::test]
+async fn what_was_purged_is_never_answered_from_the_disk() {
     let mut world = World::direct().await;
     world.be_patient("fra-1");
+    // After the narrow purges the pages differ, so a hard purge of all of them must follow.
+    check_purges(&mut world, When::Before, &[0, 1, 2, 3, 4]).await;
+    check_purges(&mut world, When::Away, &[0, 1, 4]).await;
+    check_purges(&mut world, When::Back, &[0, 3, 2]).await;
+    check_own_invalidations(&mut world).await;
+    check_changed_cache_keys(&mut world).await;
+}
+
+/// Plays the rounds with the numbers in `sample`, or all of them at full size.
+async fn check_purges(world: &mut World, when: When, sample: &[usize]) {
     for (path, fields) in PAGES {
         world.offer(path, Conditions::Hold, fields);
     }
     let mut edge = world.cluster.edge("fra");
     let host = address(&edge.url).to_owned();
-    for (orders, effect) in rounds(&host) {
+    let rounds = rounds(&host);
+    for number in choose_size(sample.to_vec(), (0..rounds.len()).collect()) {
+        let (orders, effect) = &rounds[number];
         world.keep(&edge, &PAGES.map(|(path, _)| path)).await;
         let old = edge.get("/hard/none").await.text().to_owned();
         let new = world.change();
         if when == When::Before {
-            purge(&world, &orders).await;
+            purge(world, orders).await;
         }
         let away = world.kill("fra-1").await;
         let killed = away.killed.clone();
         if when == When::Away {
-            for order in &orders {
+            for order in orders {
                 world.control.purge(order, "ack=none").await;
             }
         }
@@ -100,10 +114,10 @@ async fn play(when: When) {
         loaded(&edge).await;
         if when == When::Back {
             world.cluster.wait_for_restart(&killed).await;
-            purge(&world, &orders).await;
+            purge(world, orders).await;
         }
         for (path, _) in PAGES {
-            check(&world, &edge, path, effect(path), &old, &new, &orders).await;
+            check(world, &edge, path, effect(path), &old, &new, orders).await;
         }
         edge = world.cluster.wait_for_restart(&killed).await;
     }
@@ -140,26 +154,8 @@ async fn check(
     assert_eq!(reply.is_hit(), effect == Effect::Nothing, "{path}: {}", reply.cache_status());
 }
 
-#[tokio::test]
-async fn what_was_purged_before_a_kill_stays_purged() {
-    play(When::Before).await;
-}
-
-#[tokio::test]
-async fn purges_reach_an_edge_that_was_away() {
-    play(When::Away).await;
-}
-
-#[tokio::test]
-async fn purges_reach_what_is_only_on_disk() {
-    play(When::Back).await;
-}
-
-/// No control replica tells these purges again.
-#[tokio::test]
-async fn what_an_edge_has_invalidated_itself_stays_invalid() {
-    let mut world = World::direct().await;
-    world.be_patient("fra-1");
+/// What an edge has invalidated itself stays invalid. No control replica tells these purges again.
+async fn check_own_invalidations(world: &mut World) {
     let pages = [
         ("/form", &[][..]),
         ("/member", &[("cache-groups", "\"cart\"")]),
@@ -172,7 +168,7 @@ async fn what_an_edge_has_invalidated_itself_stays_invalid() {
     world.origin.script("/order", changes);
     let edge = world.cluster.edge("fra");
     world.keep(&edge, &pages.map(|(path, _)| path)).await;
-    let new = world.change();
+    let (old, new) = (world.current(), world.change());
     for path in ["/form", "/order"] {
         let url = format!("{}{path}", edge.url);
         let reply = Client::request(Method::POST, &url, &[], Bytes::new()).await;
@@ -184,14 +180,11 @@ async fn what_an_edge_has_invalidated_itself_stays_invalid() {
     assert_eq!(back.get("/form").await.text(), new);
     assert_eq!(back.get("/member").await.text(), new);
     let other = back.get("/stranger").await;
-    assert!(other.is_hit() && other.text() == "version 0", "{other:?}");
+    assert!(other.is_hit() && other.text() == old, "{other:?}");
 }
 
 /// A site that writes its keys in another way for a while does not get back what it had before.
-#[tokio::test]
-async fn changed_cache_keys_purge_the_site() {
-    let mut world = World::direct().await;
-    world.be_patient("fra-1");
+async fn check_changed_cache_keys(world: &mut World) {
     world.offer("/page", Conditions::Hold, &[]);
     let edge = world.cluster.edge("fra");
     world.configure(&edge, json!({"preserve_host": false})).await;

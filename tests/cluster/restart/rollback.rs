@@ -1,5 +1,6 @@
 //! `site rollback --purge` removes what the bad revision has cached, in memory and on disk; backups have the history.
 
+use meridian_tests::cluster::Cluster;
 use meridian_tests::origin::{Gate, ok};
 use meridian_tests::process::Process;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
@@ -7,10 +8,7 @@ use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use crate::restart::{World, loaded};
 
 /// Lets a bad rule cache Ann's page. The origin then answers with Bob's.
-async fn cache_private_page(mode: &str) -> World {
-    let world =
-        World::start(&["--regions", "fra", "--replicas", "1", "--direct", "--consistency", mode])
-            .await;
+async fn cache_private_page(world: &World, path: &str) {
     let edge = world.cluster.edge("fra");
     world.be_patient("fra-1");
     let file = world.cluster.home().join("site.toml");
@@ -18,31 +16,42 @@ async fn cache_private_page(mode: &str) -> World {
         std::fs::write(&file, format!("origin = 'origin-1'\n{rule}")).unwrap();
         world.cluster.run_ok(&["site", "put", "default", file.to_str().unwrap()]).await;
     }
-    world.origin.script("/account", ok("Ann"));
-    world.keep(&edge, &["/account"]).await;
-    world.origin.script("/account", ok("Bob"));
-    world
+    world.origin.script(path, ok("Ann"));
+    world.keep(&edge, &[path]).await;
+    world.origin.script(path, ok("Bob"));
 }
 
 #[tokio::test]
 async fn a_rollback_purges_memory_and_disk() {
+    let mut world = World::direct().await;
     // The last row is the broken variant.
-    for (mode, flags, want) in
-        [("cp", &["--purge"][..], "Bob"), ("ap", &["--purge"], "Bob"), ("cp", &[], "Ann")]
-    {
-        let mut world = cache_private_page(mode).await;
-        world.cluster.run_ok(&[&["site", "rollback", "default"], flags].concat()).await;
-        assert_eq!(world.cluster.edge("fra").get("/account").await.text(), want, "{mode}");
-        let killed = world.cluster.kill("fra-1");
-        let edge = world.cluster.wait_for_restart(&killed).await;
-        loaded(&edge).await;
-        assert_eq!(edge.get("/account").await.text(), want, "{mode}, from disk");
+    for (path, flags, want) in [("/purged", &["--purge"][..], "Bob"), ("/kept", &[], "Ann")] {
+        cache_private_page(&world, path).await;
+        check_rollback(&mut world, path, flags, want).await;
     }
+    check_missed_rollback(&mut world).await;
+    check_fetch_after_purge(&world).await;
 }
 
 #[tokio::test]
-async fn a_fetch_that_starts_after_the_purge_does_not_cache_by_the_bad_rule() {
-    let world = World::direct().await;
+async fn ap_replicas_back_up_the_history_and_roll_back() {
+    let mut world = World::start(&["--direct", "--consistency", "ap"]).await;
+    cache_private_page(&world, "/account").await;
+    check_history_in_backup(&world.cluster).await;
+    check_rollback(&mut world, "/account", &["--purge"], "Bob").await;
+}
+
+async fn check_rollback(world: &mut World, path: &str, flags: &[&str], want: &str) {
+    world.cluster.run_ok(&[&["site", "rollback", "default"], flags].concat()).await;
+    assert_eq!(world.cluster.edge("fra").get(path).await.text(), want, "{path}");
+    let killed = world.cluster.kill("fra-1");
+    let edge = world.cluster.wait_for_restart(&killed).await;
+    loaded(&edge).await;
+    assert_eq!(edge.get(path).await.text(), want, "{path}, from disk");
+}
+
+/// A fetch that starts after the purge does not cache by the bad rule.
+async fn check_fetch_after_purge(world: &World) {
     let (edge, file) = (world.cluster.edge("fra"), world.cluster.home().join("site.toml"));
     // The last row is the broken variant.
     for (path, flags, want) in [("/a", &["--purge"][..], "Bob"), ("/b", &["--keep-cached"], "Ann")]
@@ -73,9 +82,9 @@ async fn a_fetch_that_starts_after_the_purge_does_not_cache_by_the_bad_rule() {
     }
 }
 
-#[tokio::test]
-async fn an_edge_that_missed_a_rollback_does_not_serve_from_its_disk() {
-    let mut world = cache_private_page("cp").await;
+/// An edge that has missed a rollback does not serve from its disk.
+async fn check_missed_rollback(world: &mut World) {
+    cache_private_page(world, "/account").await;
     let away = world.kill("fra-1").await;
     let dir = world.cluster.dir().to_str().unwrap();
     let ended = Process::run(&["site", "rollback", "default", "--purge", "--dir", dir]).await;
@@ -87,9 +96,8 @@ async fn an_edge_that_missed_a_rollback_does_not_serve_from_its_disk() {
     assert_eq!(edge.get("/account").await.text(), "Bob");
 }
 
-#[tokio::test]
-async fn a_backup_brings_the_history_to_a_new_cluster() {
-    let (old, new) = (cache_private_page("ap").await.cluster, World::direct().await.cluster);
+async fn check_history_in_backup(old: &Cluster) {
+    let new = World::direct().await.cluster;
     let file = old.home().join("backup.json");
     let (file, history) = (file.to_str().unwrap(), ["site", "history", "default"]);
     old.run_ok(&["backup", file]).await;

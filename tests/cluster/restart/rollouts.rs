@@ -1,19 +1,23 @@
 //! Staged rollouts with real edges: under load, behind a shield, and across restarts.
 
 use std::collections::BTreeSet;
-use std::pin::pin;
+use std::time::Duration;
 
 use http::Method;
+use meridian_tests::client::Client;
 use meridian_tests::cluster::Node;
 use meridian_tests::origin::{ReceivedRequest, ok, status};
 use meridian_tests::process::{Process, ProcessOutput};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
+use tokio::time::{MissedTickBehavior, interval};
 
 use crate::restart::{World, loaded};
 
 const REGIONS: [&str; 3] = ["nrt", "fra", "iad"];
 const DENY: &str = "respond = { status = 403 }";
+/// Each edge gets one request per period. Rollouts wait for heartbeats, so more only costs CPU.
+const LOAD_PERIOD: Duration = Duration::from_millis(20);
 
 async fn start_regions(more: &[&str]) -> (World, [Node; 3]) {
     let world = World::start(
@@ -77,32 +81,50 @@ async fn run_under_load<T>(
     path: &str,
     work: impl Future<Output = T>,
 ) -> (T, Vec<String>) {
-    let (mut work, mut denying) = (pin!(work), BTreeSet::new());
-    loop {
+    let mut denying = BTreeSet::new();
+    let load = async {
+        let mut clients = Vec::new();
         for edge in edges {
-            tokio::select! {
-                done = &mut work => return (done, Vec::from_iter(denying)),
-                reply = edge.get( path) => denying.extend((reply.status == 403).then(|| edge.name.clone())),
+            clients.push((&edge.name, Client::http1(&edge.url).await.unwrap()));
+        }
+        let mut pace = interval(LOAD_PERIOD);
+        pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            pace.tick().await;
+            for (name, client) in &mut clients {
+                if client.get_path(path).await.status == 403 {
+                    denying.insert((*name).clone());
+                }
             }
         }
-    }
+    };
+    let done = tokio::select! {
+        done = work => done,
+        never = load => never,
+    };
+    (done, Vec::from_iter(denying))
 }
 
 #[tokio::test]
-async fn a_rule_that_denies_everything_stays_in_the_first_region_and_rolls_back() {
+async fn bad_rules_and_broken_code_roll_back_in_the_first_region() {
     let (world, edges) = start_regions(&[]).await;
-    put_site(&world, "old", "", "").await;
+    check_rule_that_denies_everything(&world, &edges).await;
+    check_functions_and_secrets(&world, &edges).await;
+}
+
+async fn check_rule_that_denies_everything(world: &World, edges: &[Node; 3]) {
+    put_site(world, "old", "", "").await;
     world.keep(&edges[1], &["/kept"]).await;
-    let flags = "--stages nrt,fra,rest --hold 0s";
-    let (ended, denying) = run_under_load(&edges, "/", put_site(&world, "bad", DENY, flags)).await;
+    let flags = "--stages nrt,fra,rest --hold 0s --min-requests 20";
+    let (ended, denying) = run_under_load(edges, "/", put_site(world, "bad", DENY, flags)).await;
     assert!(ended.stdout.contains("rolled back in stage 1 of 3 (nrt): 4xx responses"), "{ended:?}");
     assert_eq!((ended.status.code(), denying), (Some(1), vec!["nrt-1".to_owned()]));
     await_version(&edges[0], "old").await;
     assert!(edges[1].get("/kept").await.is_hit(), "other regions keep their cache");
 
     // The broken variant.
-    let flags = format!("{flags} --tolerate 100% --min-requests 20");
-    let (ended, denying) = run_under_load(&edges, "/", put_site(&world, "bad", DENY, &flags)).await;
+    let flags = format!("{flags} --tolerate 100%");
+    let (ended, denying) = run_under_load(edges, "/", put_site(world, "bad", DENY, &flags)).await;
     assert!(ended.stdout.contains("is done: the site has revision 3"), "{ended:?}");
     assert_eq!((ended.status.code(), denying.len()), (Some(0), 3));
 }
@@ -177,7 +199,10 @@ async fn a_stage_survives_a_restart_and_an_edge_that_missed_its_end_purges_its_d
 
 #[tokio::test]
 async fn other_changes_end_a_rollout() {
-    let (world, [nrt, ..]) = start_regions(&["--consistency", "purges=ap"]).await;
+    let world =
+        World::start(&["--regions", "nrt,fra", "--direct", "--consistency", "purges=ap"]).await;
+    world.origin.script_default(ok("page").header("cache-control", "max-age=600"));
+    let nrt = world.cluster.edge("nrt");
     put_site(&world, "oldest", "", "").await;
     put_site(&world, "old", "", "").await;
     for (put, want) in [(false, "old"), (true, "old"), (true, "urgent")] {
@@ -195,9 +220,9 @@ async fn other_changes_end_a_rollout() {
     await_version(&nrt, "page").await;
 }
 
-#[tokio::test]
-async fn functions_and_secrets_are_staged_and_broken_code_rolls_back() {
-    let (world, [nrt, fra, _]) = start_regions(&[]).await;
+/// Both are staged, and broken code rolls back.
+async fn check_functions_and_secrets(world: &World, [nrt, fra, _]: &[Node; 3]) {
+    put_site(world, "old", "", "").await;
     let [good, broken] = [
         (
             "0a84990db345996df6018badc49aa46074c76273f3db947e163c820bf7807326",
@@ -222,7 +247,7 @@ async fn functions_and_secrets_are_staged_and_broken_code_rolls_back() {
         world.control.call(Method::POST, "/v1/sites/default/rollout", &[], body).await
     };
     for (hash, code, rule) in [&good, &broken] {
-        let refused = put_site(&world, "new", rule, "--stages nrt").await;
+        let refused = put_site(world, "new", rule, "--stages nrt").await;
         assert!(refused.stderr.contains("of its function has not arrived"), "{refused:?}");
         assert!(start_unchecked(hash).await.text().contains("needs code/"));
         world
@@ -230,16 +255,14 @@ async fn functions_and_secrets_are_staged_and_broken_code_rolls_back() {
             .run_ok(&["config", "put", &format!("code/{hash}"), &json!(code).to_string()])
             .await;
     }
-    let ended = put_site(&world, "new", &broken.2, "--stages nrt").await;
+    let ended = put_site(world, "new", &broken.2, "--stages nrt").await;
     assert!(ended.stderr.contains("would reject it: its function"), "{ended:?}");
     let started = start_unchecked(broken.0).await;
     assert!(started.status.is_success(), "{started:?}");
-    eventually("the rejection ends the rollout", WAIT_TIMEOUT, async || {
-        let shown = world.cluster.run_ok(&["site", "status", "default"]).await;
-        shown.contains("nrt-1 rejects the site: its function").then_some(())
-    })
-    .await;
-    stage_site(&world, "new", &good.2, "nrt").await;
+    await_status(world, "rejects the site").await;
+    let shown = world.cluster.run_ok(&["site", "status", "default"]).await;
+    assert!(shown.contains("nrt-1 rejects the site: its function"), "{shown}");
+    stage_site(world, "new", &good.2, "nrt").await;
     assert_eq!((nrt.get("/").await.text(), fra.get("/").await.text()), ("swordfish", "page"));
     let shown = world.cluster.run_ok(&["site", "status", "default"]).await;
     assert!(shown.contains("(secret 1)") && !shown.contains("swordfish"), "{shown}");

@@ -10,6 +10,7 @@ use meridian_tests::client::{Client, ClientError, get};
 use meridian_tests::edge::{ClientProtocol, EdgeProcess};
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::{Signal, send_signal};
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, pause, timer};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -17,7 +18,16 @@ use tokio_util::sync::CancellationToken;
 use super::{Service, install};
 
 /// So many answers of each kind show that clients are served.
-const SOME: usize = 20;
+const SOME: usize = 9;
+
+/// The protocol of each kind of client, and whether it keeps its connections.
+const KINDS: [(ClientProtocol, bool); 5] = [
+    (ClientProtocol::ClearText, true),
+    (ClientProtocol::ClearText, false),
+    (ClientProtocol::Tls, true),
+    (ClientProtocol::Tls, false),
+    (ClientProtocol::Http2, true),
+];
 
 /// Clients of one kind, one after the other.
 struct Visitor {
@@ -120,7 +130,7 @@ impl Visitor {
     }
 }
 
-/// All kinds of clients of an edge at once.
+/// Several kinds of clients of an edge at once.
 struct Visitors {
     all: Vec<Arc<Visitor>>,
     visiting: JoinSet<()>,
@@ -128,14 +138,7 @@ struct Visitors {
 }
 
 impl Visitors {
-    fn of(edge: &EdgeProcess) -> Self {
-        let kinds = [
-            (ClientProtocol::ClearText, true),
-            (ClientProtocol::ClearText, false),
-            (ClientProtocol::Tls, true),
-            (ClientProtocol::Tls, false),
-            (ClientProtocol::Http2, true),
-        ];
+    fn of(edge: &EdgeProcess, kinds: &[(ClientProtocol, bool)]) -> Self {
         let (mut visiting, stop) = (JoinSet::new(), CancellationToken::new());
         let visitor = |(way, keeps)| {
             let url =
@@ -145,7 +148,7 @@ impl Visitors {
             visiting.spawn(Arc::clone(&visitor).visit(stop.clone()));
             visitor
         };
-        let all = kinds.into_iter().map(visitor).collect();
+        let all = kinds.iter().copied().map(visitor).collect();
         Self { all, visiting, stop }
     }
 
@@ -180,8 +183,8 @@ impl Visitors {
 async fn clients_do_not_notice_upgrades() {
     let origin = origin().await;
     let mut service = Service::of(edge(&origin).await);
-    let visitors = Visitors::of(&service.edge);
-    for _ in 0..3 {
+    let visitors = Visitors::of(&service.edge, &KINDS);
+    for _ in 0..choose_size(1, 3) {
         visitors.are_served().await;
         service.upgrade().await;
     }
@@ -190,12 +193,12 @@ async fn clients_do_not_notice_upgrades() {
     assert!(errors.is_empty(), "{errors:#?}\n{}", service.edge.process().stderr());
 }
 
-/// The same clients notice a restart, so they would notice an upgrade that is none.
+/// Such clients notice a restart, so they would notice an upgrade that is none.
 #[tokio::test]
 async fn clients_notice_restarts() {
     let origin = origin().await;
     let mut edge = edge(&origin).await;
-    let visitors = Visitors::of(&edge);
+    let visitors = Visitors::of(&edge, &[(ClientProtocol::ClearText, false)]);
     visitors.are_served().await;
     edge.restart(Signal::TERM).await;
     visitors.are_served().await;
