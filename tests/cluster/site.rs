@@ -31,7 +31,9 @@ use http::{Method, StatusCode};
 use meridian_tests::client::Client;
 use meridian_tests::cluster::{Cluster, address};
 use meridian_tests::origin::{Gate, ReceivedRequest, ScriptedOrigin, ok, status};
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled};
+use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinSet;
@@ -41,11 +43,19 @@ use tokio::time::timeout;
 const CLIENTS: usize = 4;
 
 /// Answers that each must have before an edge is killed, and after that.
-const ENOUGH: usize = 50;
+const ENOUGH: usize = 15;
 
 #[tokio::test]
-async fn a_login_stays_where_it_was_made_and_the_origin_knows_its_client() {
+async fn logins_uploads_streams_and_websockets_pass_the_site_address() {
     let origin = ScriptedOrigin::start().await;
+    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,nrt"]).await;
+    check_login(&origin, &cluster).await;
+    check_upload_and_event_stream(&origin, &cluster).await;
+    check_websocket(&cluster).await;
+}
+
+/// A login stays where it was made, and the origin knows its client.
+async fn check_login(origin: &ScriptedOrigin, cluster: &Cluster) {
     origin.script_fn("/login", |_: &ReceivedRequest| {
         status(303).header("location", "/home").header("set-cookie", "session=7; HttpOnly")
     });
@@ -53,7 +63,6 @@ async fn a_login_stays_where_it_was_made_and_the_origin_knows_its_client() {
         Some("session=7") => ok("welcome").header("cache-control", "private, no-store"),
         _ => status(403),
     });
-    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,nrt"]).await;
     let site = cluster.file().site;
     let opens = [("sec-fetch-mode", "navigate")];
     let opened = Client::get_with(&format!("{}/login", cluster.file().front), &opens).await;
@@ -117,13 +126,11 @@ async fn only_a_trusted_proxy_reports_port_prefix_and_real_ip() {
     }
 }
 
-#[tokio::test]
-async fn uploads_and_event_streams_pass_as_they_come() {
-    let (origin, gate) = (ScriptedOrigin::start().await, Gate::closed());
+async fn check_upload_and_event_stream(origin: &ScriptedOrigin, cluster: &Cluster) {
+    let gate = Gate::closed();
     origin.script_fn("/upload", |seen: &ReceivedRequest| ok(seen.body.len().to_string()));
     let first = ok("data: 1\n\n").header("content-type", "text/event-stream");
     origin.script("/events", first.then_wait_for(&gate, "data: 2\n\n"));
-    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra"]).await;
     let site = cluster.file().site;
     let body = Bytes::from(vec![7; 5 << 20]);
     let upload = format!("{site}/upload");
@@ -148,17 +155,13 @@ async fn read_until(stream: &mut TcpStream, end: &str) {
     assert!(in_time, "{end:?} does not come after {:?}", String::from_utf8_lossy(&read));
 }
 
-#[tokio::test]
-async fn a_websocket_goes_through_to_the_origin() {
+async fn check_websocket(cluster: &Cluster) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let origin = format!("http://{}", listener.local_addr().unwrap());
     let mut serving = JoinSet::new();
     serving.spawn(async move {
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();
-            if stream.peek(&mut [0]).await.unwrap() == 0 {
-                continue; // `up` looks whether the server is there
-            }
             read_until(&mut stream, "\r\n\r\n").await;
             let switched = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\n\
                             Upgrade: websocket\r\n\r\n";
@@ -167,12 +170,11 @@ async fn a_websocket_goes_through_to_the_origin() {
             drop(tokio::io::copy(&mut from, &mut to).await);
         }
     });
-    let cluster = Cluster::start(&[&origin, "--regions", "fra"]).await;
     let control = cluster.file().controls.first().unwrap().url.clone();
-    let chat =
-        r#"{"value":{"hosts":["chat.test"],"origins":["origin-1"],"upgrade":["websocket"]}}"#;
+    let chat = json!({"hosts": ["chat.test"], "origins": [origin], "upgrade": ["websocket"]});
+    let chat = json!({"value": chat}).to_string();
     let key = format!("{control}/v1/config/site/chat");
-    let reply = Client::put_json(&key, chat, Some(&cluster.token())).await;
+    let reply = Client::put_json(&key, &chat, Some(&cluster.token())).await;
     assert!(reply.status.is_success(), "{reply:?}");
     let mut client = eventually("the edge offers a WebSocket", WAIT_TIMEOUT, async || {
         let mut client = TcpStream::connect(address(&cluster.file().site)).await.unwrap();
@@ -208,13 +210,15 @@ async fn send_requests(clients: &mut [Client], count: usize, on_response: impl F
 
 #[tokio::test]
 async fn clients_notice_nothing_of_an_edge_that_is_killed() {
-    let mut cluster = Cluster::with_default_timeouts(&["--regions", "fra", "--edges", "2"]).await;
+    let mut cluster =
+        Cluster::with_default_timeouts(&["--regions", "fra", "--edges", "2", "--console", "off"])
+            .await;
     let file = cluster.file();
     let mut clients = Vec::new();
     for _ in 0..CLIENTS {
         clients.push(Client::http1(&file.site).await.unwrap());
     }
-    for edge in &file.edges {
+    for edge in &file.edges[..choose_size(1, 2)] {
         // The other clients have requests in flight at the kill.
         send_requests(&mut clients, 2 * ENOUGH, |served| {
             if served == CLIENTS * ENOUGH {

@@ -96,14 +96,14 @@ fn check_cure(remedy: &str, before: &Value, after: &Value) -> Result<(), String>
 /// The site of one case, with an origin of its own.
 struct Site<'c> {
     cluster: &'c Cluster,
+    name: &'c str,
     case: &'c Case,
     origin: ScriptedOrigin,
     file: String,
 }
 
 impl<'c> Site<'c> {
-    async fn add(cluster: &'c Cluster, name: &str) -> Self {
-        let case = CASES.iter().find(|case| case.name == name).unwrap();
+    async fn add(cluster: &'c Cluster, name: &'c str, case: &'c Case) -> Self {
         let origin = ScriptedOrigin::start().await;
         origin.script_fn("", answer);
         let file = format!("{}/{name}.toml", cluster.home().display());
@@ -111,13 +111,13 @@ impl<'c> Site<'c> {
             format!("hosts = ['{name}.example']\norigin = '{}'\n{}", origin.url(), case.site);
         fs::write(&file, text).unwrap();
         cluster.run_ok(&["site", "put", name, &file]).await;
-        Self { cluster, case, origin, file }
+        Self { cluster, name, case, origin, file }
     }
 
     /// `request` is a path, and optionally a space and a header line.
     async fn get(&self, request: &str) -> Reply {
         let (path, line) = request.split_once(' ').unwrap_or((request, ""));
-        let host = format!("{}.example", self.case.name);
+        let host = format!("{}.example", self.name);
         let headers = Vec::from_iter(line.split_once(": ").into_iter().chain([("host", &*host)]));
         Client::get_with(&format!("{}{path}", self.cluster.edge("fra").url), &headers).await
     }
@@ -130,8 +130,11 @@ impl<'c> Site<'c> {
 
     async fn measure(&self, round: usize) -> Value {
         self.send_requests(round).await;
-        read_report(&[self.case.name, "--dir", self.cluster.dir().to_str().unwrap()], REQUESTS)
-            .await
+        self.read_report(REQUESTS).await
+    }
+
+    async fn read_report(&self, requests: usize) -> Value {
+        read_report(&[self.name, "--dir", self.cluster.dir().to_str().unwrap()], requests).await
     }
 
     /// The arguments of the printed `meridian site VERB`.
@@ -156,7 +159,7 @@ impl<'c> Site<'c> {
     /// Follows the advice, except for the text `omitted`.
     async fn check_advice(&self, omitted: &str) -> Result<(), String> {
         let before = self.measure(0).await;
-        let text = self.cluster.run_ok(&["traffic", "misses", self.case.name]).await;
+        let text = self.cluster.run_ok(&["traffic", "misses", self.name]).await;
         assert!(text.lines().count() <= 24, "{text}");
         self.follow_text(&text.replace(omitted, "")).await;
         check_cure(self.case.remedy, &before, &self.measure(2).await)
@@ -166,26 +169,36 @@ impl<'c> Site<'c> {
 #[tokio::test]
 async fn advice_for_a_site_removes_its_cause() {
     let cluster = Cluster::start(&[]).await;
-    let check = async |case: &Case| Site::add(&cluster, case.name).await.check_advice("").await;
+    let check =
+        async |case: &Case| Site::add(&cluster, case.name, case).await.check_advice("").await;
     let results: Vec<_> = stream::iter(CASES).map(check).buffer_unordered(4).collect().await;
     let failures: Vec<_> = results.into_iter().filter_map(Result::err).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
+    check_broken_advice(&cluster).await;
 }
 
 #[tokio::test]
-async fn ttls_and_cookies_are_left_to_tune() {
-    let cluster = Cluster::start(&[]).await;
-    let site = Site::add(&cluster, "parameter").await;
+async fn no_setting_is_advised_where_it_could_harm_or_would_not_help() {
+    let cluster = Cluster::start(&["--console", "off"]).await;
+    // This step comes first, as it reads the reports on all sites.
+    check_harmful_settings(&cluster).await;
+    check_ttls_and_cookies(&cluster).await;
+    check_csrf_token(&cluster).await;
+}
+
+/// TTLs and cookies are left to `meridian tune`.
+async fn check_ttls_and_cookies(cluster: &Cluster) {
+    let site = Site::add(cluster, "tuned", &CASES[0]).await;
     let requests = ["/plain", "/etag", "/logo", "/vary cookie: _ga=#", "/table cookie: _ga=#"];
     for (number, request) in requests.repeat(3).into_iter().enumerate() {
         site.get(&request.replace('#', &number.to_string())).await;
     }
-    read_report(&["--dir", cluster.dir().to_str().unwrap()], requests.len() * 3).await;
+    site.read_report(requests.len() * 3).await;
     let tune = format!("run: meridian tune {}", site.origin.url());
     for (command, cause) in
         [(&["traffic", "misses"][..], "the cookie _ga"), (&["outage"], "no TTL")]
     {
-        let text = cluster.run_ok(&[command, &["--details"]].concat()).await;
+        let text = cluster.run_ok(&[command, &[site.name, "--details"]].concat()).await;
         assert!(text.contains(cause) && text.matches(&tune).count() == 1, "{text}");
         assert!(!text.contains("[[rule]]") && !text.contains("max-age=3600"), "{text}");
     }
@@ -211,18 +224,15 @@ async fn nothing_is_advised_for_data_or_errors_without_a_ttl() {
     }
 }
 
-#[tokio::test]
-async fn broken_advice_is_caught() {
-    let cluster = Cluster::start(&[]).await;
-    let site = Site::add(&cluster, "parameter").await;
+/// The broken variant omits a part of the advice, and must be caught.
+async fn check_broken_advice(cluster: &Cluster) {
+    let site = Site::add(cluster, "broken", &CASES[0]).await;
     let error = site.check_advice("clid").await;
     assert!(error.unwrap_err().contains("does not work"));
 }
 
-#[tokio::test]
-async fn no_setting_is_advised_where_it_could_harm_or_would_not_help() {
-    let cluster = Cluster::start(&[]).await;
-    let site = Site::add(&cluster, "parameter").await;
+async fn check_harmful_settings(cluster: &Cluster) {
+    let site = Site::add(cluster, "parameter", &CASES[0]).await;
     let requests = [
         "/events",
         "/strict",
@@ -242,8 +252,7 @@ async fn no_setting_is_advised_where_it_could_harm_or_would_not_help() {
     for (number, request) in requests.repeat(REQUESTS).into_iter().enumerate() {
         site.get(&request.replace('#', &number.to_string())).await;
     }
-    let arguments = ["--dir", cluster.dir().to_str().unwrap()];
-    let report = read_report(&arguments, requests.len() * REQUESTS).await;
+    let report = site.read_report(requests.len() * REQUESTS).await;
     let is_advised = |row: &&Value| !row["remedy"].is_null();
     assert!(list_rows(&report).filter(is_advised).all(|it| it["remedy"] == "tune"), "{report:#}");
     assert!(list_rows(&report).any(|row| row["detail"] == "event-stream"), "{report:#}");
@@ -258,16 +267,14 @@ async fn no_setting_is_advised_where_it_could_harm_or_would_not_help() {
     }
 }
 
-#[tokio::test]
-async fn no_report_advises_stripping_a_csrf_token() {
-    let cluster = Cluster::start(&[]).await;
-    let site = Site::add(&cluster, "parameter").await;
+async fn check_csrf_token(cluster: &Cluster) {
+    let site = Site::add(cluster, "form", &CASES[0]).await;
     for _ in 0..REQUESTS {
         site.get("/form").await;
     }
     for (command, want) in [(&["outage"][..], "CSRF token"), (&["traffic", "misses"], "csrftoken")]
     {
-        let text = cluster.run_ok(command).await;
+        let text = cluster.run_ok(&[command, &[site.name]].concat()).await;
         assert!(text.contains(want) && !text.contains("[[rule]]"), "{text}");
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use http::Method;
 use meridian_config::edge::Site;
 use meridian_config::edge::site_json::without_defaults;
-use meridian_tests::client::Client;
+use meridian_tests::client::{Client, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use serde_json::{Value, json};
@@ -82,10 +82,13 @@ async fn list_fetched(
     content: &'static str,
 ) -> Vec<Vec<&'static str>> {
     origin.script_default(ok(content).header("cache-control", "max-age=3600"));
+    let mut client = Client::http1(edge.url()).await.unwrap();
     let mut all = vec![Vec::new(); CHANGES.len()];
     for (number, fetched) in all.iter_mut().enumerate() {
         for path in PATHS {
-            let reply = edge.get_with(path, &[("host", &format!("s{number}"))]).await;
+            let mut request = get(path);
+            request.headers_mut().insert("host", format!("s{number}").parse().unwrap());
+            let reply = client.send(request).await.unwrap();
             assert_eq!(reply.status, 200, "{:?} {path}", CHANGES[number]);
             fetched.extend((reply.text() == content).then_some(path));
         }

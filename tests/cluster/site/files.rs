@@ -9,10 +9,11 @@ use meridian_tests::control::Control;
 use meridian_tests::edge::{bound_address, reserve_port};
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::Process;
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
-pub(super) const SMALL: [&str; 4] = ["--regions", "fra", "--replicas", "1"];
+pub(super) const SMALL: [&str; 6] = ["--regions", "fra", "--replicas", "1", "--console", "off"];
 
 async fn start_origin(text: &'static str) -> ScriptedOrigin {
     let origin = ScriptedOrigin::start().await;
@@ -32,7 +33,7 @@ pub(super) async fn wait_for_output(process: &Process, text: &str, count: usize)
 }
 
 #[tokio::test]
-async fn up_applies_each_valid_save() {
+async fn up_serves_a_site_file_and_applies_each_valid_save() {
     let (web, api) = (start_origin("web").await, start_origin("api").await);
     let folder = tempfile::tempdir().unwrap();
     let (file, table) = (folder.path().join("site.toml"), folder.path().join("moved.csv"));
@@ -43,6 +44,7 @@ async fn up_applies_each_valid_save() {
     let visit = async |path: &str| Client::get(&format!("{site}{path}")).await;
     assert_eq!(visit("/api/a").await.text(), "web");
     assert_eq!(web.all_requests()[0].header("host"), site.strip_prefix("http://"));
+    check_urls_of_commands(&web, &cluster).await;
 
     save(&table, "/old,/new\n");
     let route = format!(
@@ -69,11 +71,14 @@ async fn site_put_accepts_what_check_accepts_without_a_warning() {
     let (web, folder) = (start_origin("web").await, tempfile::tempdir().unwrap());
     let (file, table) = (folder.path().join("site.toml"), folder.path().join("moved.csv"));
     let rule = |n| format!("[[rule]]\nwhen.path = ['/section-{n}/*']\nttl = '{n}m'\n");
-    let rules: String = (1..=500).map(rule).collect();
+    // A small run reaches the same number of bytes with fewer and longer rows.
+    let (rules, rows, padding) = choose_size((5, 500, 1_600), (500, 10_000, 0));
+    let target = format!("https://news.example/articles{}", "s".repeat(padding));
+    let rules: String = (1..=rules).map(rule).collect();
     let head = format!("hosts = ['shop.example']\norigin = '{}'\n", web.url());
     save(&file, &format!("{head}[[rule]]\nredirects_file = 'moved.csv'\n{rules}"));
     let write_table = |rows| {
-        let row = |n| format!("/old/2019/article-{n},https://news.example/articles/{n},301\n");
+        let row = |n| format!("/old/2019/article-{n},{target}/{n},301\n");
         save(&table, &(0..rows).map(row).collect::<String>());
     };
     let file = file.to_str().unwrap();
@@ -83,27 +88,23 @@ async fn site_put_accepts_what_check_accepts_without_a_warning() {
     let words = [&SMALL[..], &["--control-settings", settings.to_str().unwrap()]].concat();
     let cluster = Cluster::with_default_timeouts(&words).await;
 
-    write_table(10_000);
+    write_table(rows);
     let checked = Process::run(&["check", file]).await;
     assert!(checked.status.success() && !checked.stdout.contains("warning"), "{checked:?}");
     cluster.run_ok(&["site", "put", "shop", file, "--timeout", "5m"]).await;
-    let url = format!("{}/old/2019/article-9999", cluster.file().site);
+    let url = format!("{}/old/2019/article-{}", cluster.file().site, rows - 1);
     let reply = Client::get_with(&url, &[("host", "shop.example")]).await;
-    assert_eq!(reply.header("location"), Some("https://news.example/articles/9999"));
+    assert_eq!(reply.header("location"), Some(&*format!("{target}/{}", rows - 1)));
 
-    write_table(17_000);
+    write_table(rows * 17 / 10);
     let checked = Process::run(&["check", file]).await;
     assert!(checked.stdout.contains("`meridian site put` accepts 1000KiB"), "{checked:?}");
     let refused = cluster.run(&["site", "put", "shop", file]).await;
     assert!(!refused.status.success() && refused.stderr.contains("_size"), "{refused:?}");
 }
 
-#[tokio::test]
-async fn explain_seed_and_purge_mean_the_urls_of_visitors() {
-    let (web, folder) = (start_origin("web").await, tempfile::tempdir().unwrap());
-    let file = folder.path().join("site.toml");
-    save(&file, &format!("origin = '{}'\npreserve_host = true", web.url()));
-    let cluster = Cluster::start(&[&[file.to_str().unwrap()], &SMALL[..]].concat()).await;
+/// `explain`, `seed` and `purge` mean the URLs of visitors.
+async fn check_urls_of_commands(web: &ScriptedOrigin, cluster: &Cluster) {
     let site = cluster.file().site;
     let visit = async |path: &str| Client::get(&format!("{site}{path}")).await;
     let explained = cluster.run_ok(&["explain", "/a"]).await;
@@ -119,9 +120,15 @@ async fn explain_seed_and_purge_mean_the_urls_of_visitors() {
 }
 
 #[tokio::test]
-async fn sites_come_and_go_without_a_change_to_any_edge() {
+async fn sites_and_their_hosts_come_and_go_without_a_change_to_any_edge() {
+    let cluster = Cluster::start(&SMALL).await;
+    check_life_of_site(&cluster).await;
+    check_purge_of_host_without_site(&cluster).await;
+}
+
+async fn check_life_of_site(cluster: &Cluster) {
     let (blog, api) = (start_origin("blog").await, start_origin("api").await);
-    let (cluster, folder) = (Cluster::start(&SMALL).await, tempfile::tempdir().unwrap());
+    let folder = tempfile::tempdir().unwrap();
     let edge = cluster.edge("fra").url;
     let visit = async |path: &str| {
         Client::get_with(&format!("{edge}{path}"), &[("host", "blog.example")]).await
@@ -153,16 +160,14 @@ async fn sites_come_and_go_without_a_change_to_any_edge() {
     assert!(cluster.run(&["site", "get", "blog"]).await.stderr.contains("there is no site blog"));
 }
 
-#[tokio::test]
-async fn a_purge_of_a_host_without_a_site_fails() {
+async fn check_purge_of_host_without_site(cluster: &Cluster) {
     let origin = start_origin("shop").await;
-    let cluster = Cluster::start(&SMALL).await;
     cluster.run_ok(&["purge", "shpo.example/a"]).await; // the default site has every host
     let file = cluster.home().join("shop.toml");
     save(&file, &format!("hosts = ['shop.example']\ndefault = false\norigin = '{}'", origin.url()));
     cluster.run_ok(&["site", "put", "default", file.to_str().unwrap()]).await;
     // The replica reuses what an edge has reported about its sites for a second.
-    let control = Control::for_cluster(&cluster);
+    let control = Control::for_cluster(cluster);
     eventually("the API refuses the host", WAIT_TIMEOUT, async || {
         let reply = control.try_purge(&json!({"url": "shpo.example/a"}), "", None).await.unwrap();
         (reply.status == 422).then_some(())

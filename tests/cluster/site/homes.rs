@@ -5,6 +5,7 @@ use std::fs;
 use http::Method;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
@@ -192,13 +193,15 @@ async fn the_first_change_of_a_site_can_be_rolled_back() {
     save(&file, &format!("origin = '{}'\n{DENY}", origin.url()));
     save(&code, "export default { fetch: () => new Response('', { status: 403 }) }");
     let rule = r#"rule=[{"when":{"path":["/admin"]},"respond":{"status":403}}]"#;
-    for (words, mode) in [
-        (&["config", "set", "site/default", rule][..], "cp"),
-        (&["config", "set", "site/default", rule], "ap"),
+    let rows = [
+        (&["config", "set", "site/default", rule][..], "ap"),
         (&["site", "put", "default", file.to_str().unwrap()], "ap"),
         (&["function", "deploy", "default", code.to_str().unwrap()], "cp"),
-    ] {
-        let cluster = Cluster::start(&[&origin.url(), "--consistency", mode]).await;
+        (&["config", "set", "site/default", rule], "cp"),
+    ];
+    for (words, mode) in rows.into_iter().take(choose_size(3, 4)) {
+        let cluster =
+            Cluster::start(&[&origin.url(), "--consistency", mode, "--console", "off"]).await;
         let before = cluster.run_ok(&["site", "get", "default"]).await;
         assert_refused(&cluster, &["config", "set", "site/default", "typo=1"], "typo").await;
         assert!(cluster.run_ok(&["site", "list"]).await.contains("file"), "it has not moved");

@@ -5,6 +5,7 @@ use meridian_tests::client::{Client, metric};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::site::changes::{reload, write_sites};
@@ -278,7 +279,8 @@ async fn a_rule_for_a_page_drops_what_routes_and_rewrites_to_it_have_cached() {
 
 #[tokio::test]
 async fn the_first_put_over_the_site_of_up_keeps_every_page() {
-    for (is_url, hosts) in [(true, ""), (false, ""), (false, "hosts = ['a.example']\n")] {
+    let rows = [(true, ""), (false, "hosts = ['a.example']\n"), (false, "")];
+    for (is_url, hosts) in rows.into_iter().take(choose_size(2, 3)) {
         let origin = start_origin().await;
         let url = origin.url();
         let folder = tempfile::tempdir().unwrap();

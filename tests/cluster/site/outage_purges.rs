@@ -58,6 +58,13 @@ async fn a_rollback_of_a_browser_ttl_keeps_the_pages() {
 #[tokio::test]
 async fn commands_and_the_console_need_a_confirmation() {
     let (origin, cluster) = start_cluster().await;
+
+    check_unnoticed_recovery(&origin, &cluster).await;
+    check_refusals(&origin, &cluster).await;
+}
+
+async fn check_refusals(origin: &ScriptedOrigin, cluster: &Cluster) {
+    origin.script_default(ok("page").header("cache-control", "max-age=600"));
     let file = cluster.home().join("site.toml");
     let name = file.to_str().unwrap();
     let head = format!("origin = '{}'\n", origin.url());
@@ -69,7 +76,7 @@ async fn commands_and_the_console_need_a_confirmation() {
     let same = cluster.home().join("same.toml");
     std::fs::copy(&file, &same).unwrap();
     save(&file, &head);
-    begin_outage(&origin, &cluster).await;
+    begin_outage(origin, cluster).await;
 
     for words in [
         &["purge", "--all"][..],
@@ -87,7 +94,7 @@ async fn commands_and_the_console_need_a_confirmation() {
         assert!(ended.stderr.contains(REFUSAL) && ended.stderr.contains("--force"), "{ended:?}");
         assert_eq!(ended.status.code(), Some(1), "{words:?}");
     }
-    let console = Console::of(&cluster);
+    let console = Console::of(cluster);
     let post = async |path: &str, body| console.ask(Method::POST, path, &body).await;
     for reply in [
         console.add_rules("[[rule]]\nrequest_set = ['X-Key: 1']").await,
@@ -103,15 +110,14 @@ async fn commands_and_the_console_need_a_confirmation() {
         cluster.run_ok(&[&words[..], &wait].concat()).await;
     }
     cluster.run_ok(&["config", "set", "site/default", "stale_max=2d"]).await;
-    assert!(is_served(&cluster).await);
+    assert!(is_served(cluster).await);
     cluster.run_ok(&["site", "put", "default", name, "--force"]).await;
-    assert!(!is_served(&cluster).await);
+    assert!(!is_served(cluster).await);
 }
 
-#[tokio::test]
-async fn an_origin_that_has_recovered_unnoticed_needs_no_confirmation() {
-    let (origin, cluster) = start_cluster().await;
-    begin_outage(&origin, &cluster).await;
+/// An origin that has recovered unnoticed needs no confirmation.
+async fn check_unnoticed_recovery(origin: &ScriptedOrigin, cluster: &Cluster) {
+    begin_outage(origin, cluster).await;
     let purge = ["purge", "--all", "--wait", "effective", "--timeout", "30s"];
     assert!(cluster.run(&purge).await.stderr.contains(REFUSAL));
     origin.script_default(ok("new"));

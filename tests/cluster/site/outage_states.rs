@@ -8,8 +8,10 @@ use bytes::Bytes;
 use http::Method;
 use meridian_tests::client::{Client, metric};
 use meridian_tests::cluster::{Cluster, address};
+use meridian_tests::control::Control;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::replica::wait_for_members;
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::Value;
 
@@ -64,6 +66,9 @@ const ENTRIES: [(&str, &str, bool); 23] = [
     ("/maintenance", FRESH, false),
     ("/fixed", FRESH, true),
 ];
+
+/// `explain` takes one URL at a time. Except for one edge, a default run asks it about these only.
+const EXPLAINED: [&str; 5] = ["/fresh", "/stale", "/copy", "/withdrawn", "/copy-withdrawn"];
 
 const FROM_FRA: (&str, &str) = ("meridian-from", "fra");
 
@@ -155,11 +160,11 @@ impl Stage {
 
     /// Gets the predictions, stops the origin, and compares.
     async fn compare(self) -> Outcome {
-        self.compare_with(false).await
+        let is_sampled = choose_size(true, false);
+        self.compare_with(|path| !is_sampled || EXPLAINED.contains(&path)).await
     }
 
-    /// A rehearsal takes the copies of siblings, so the real requests no longer need to.
-    async fn compare_with(self, rehearses: bool) -> Outcome {
+    async fn compare_with(self, is_explained: impl Fn(&str) -> bool) -> Outcome {
         let Self { origin, cluster } = self;
         let file = cluster.file();
         let urls = ENTRIES.map(|(path, ..)| format!("{}{path}", file.site));
@@ -167,10 +172,14 @@ impl Stage {
         let mut reports =
             vec![predict(&cluster, &by_name).await, predict(&cluster, &["outage"]).await];
         let mut explanations = Vec::new();
-        for url in &urls {
-            explanations.push(predict(&cluster, &["explain", url, "--region", "fra"]).await);
+        for ((path, ..), url) in ENTRIES.iter().zip(&urls) {
+            let mut answers = Vec::new();
+            if is_explained(path) {
+                let explained = predict(&cluster, &["explain", url, "--region", "fra"]).await;
+                answers.clone_from(explained.as_array().unwrap());
+            }
+            explanations.push(answers);
         }
-        let rehearsed = if rehearses { Some(rehearse(&cluster).await) } else { None };
         drop(origin);
 
         let is_served = async |url: &str| {
@@ -183,7 +192,7 @@ impl Stage {
             if is_served(&format!("{}{path}", file.site)).await {
                 outcome.served.push(path);
             }
-            for answer in explanation.as_array().unwrap() {
+            for answer in explanation {
                 let edge = file.node(answer["edge"].as_str().unwrap());
                 let real = is_served(&format!("{}{path}", edge.url)).await;
                 if answer["outage"]["survives"] != real
@@ -207,7 +216,6 @@ impl Stage {
             }
         }
         assert!(wrong.is_empty(), "wrong predictions:\n{}", wrong.join("\n"));
-        assert_eq!(rehearsed.as_ref().unwrap_or(&outcome.served), &outcome.served);
         outcome
     }
 }
@@ -239,7 +247,7 @@ fn list_survivors() -> Vec<&'static str> {
 async fn predicts_one_edge() {
     let stage = Stage::start("").await;
     stage.fill("fra").await;
-    assert_eq!(stage.compare().await.served, list_survivors());
+    assert_eq!(stage.compare_with(|_| true).await.served, list_survivors());
 }
 
 #[tokio::test]
@@ -268,9 +276,11 @@ async fn predicts_an_edge_without_the_control_plane() {
     let stage = Stage::with_rules("", rules).await;
     stage.fill("fra").await;
     stage.cluster.net(&["cut", "fra-1", "control"]).await;
+    let url = format!("{}/v1/explain?url=/stale", stage.cluster.edge("fra").admin());
+    let control = Control::for_cluster(&stage.cluster);
     eventually("the edge notices", WAIT_TIMEOUT, async || {
-        let answers = predict(&stage.cluster, &["explain", "/stale"]).await;
-        (answers[0]["purges"]["control"]["lagging"] == true).then_some(())
+        let answer = Client::get_with(&url, &[("authorization", control.bearer())]).await.json();
+        (answer["purges"]["control"]["lagging"] == true).then_some(())
     })
     .await;
     let served = stage.compare().await.served;
@@ -328,9 +338,12 @@ async fn predicts_copies_that_only_a_sibling_has() {
     assert!(outcome.reasons.contains("sibling"), "{outcome:?}");
 }
 
+/// A rehearsal takes the copies of siblings, so the real requests no longer need to.
 #[tokio::test]
 async fn a_rehearsal_asks_siblings() {
-    leave_copies_at_a_sibling().await.compare_with(true).await;
+    let stage = leave_copies_at_a_sibling().await;
+    let rehearsed = rehearse(&stage.cluster).await;
+    assert_eq!(rehearsed, stage.compare_with(|_| false).await.served);
 }
 
 #[tokio::test]

@@ -6,9 +6,11 @@ use std::net::{TcpListener, TcpStream};
 use http::Method;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
+use meridian_tests::control::Control;
 use meridian_tests::origin::{PROBE, ScriptedOrigin, ok, status};
 use meridian_tests::process::{Process, Signal};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+use serde_json::json;
 
 async fn run(cluster: &Cluster, words: &[&str]) -> String {
     let ended = Process::run(&[words, &["--dir", cluster.dir().to_str().unwrap()]].concat()).await;
@@ -30,7 +32,7 @@ async fn find_hits(cluster: &Cluster, host: &str, path: &str) -> [bool; 2] {
 
 /// Edges apply purges in order, so this waits for all earlier ones.
 async fn wait_for_purges(cluster: &Cluster) {
-    run(cluster, &["purge", "/nothing", "--wait", "effective", "--timeout", "30s"]).await;
+    Control::for_cluster(cluster).purge_everywhere(&json!({"tag": "nothing"})).await;
 }
 
 #[tokio::test]
@@ -49,6 +51,8 @@ async fn a_purge_at_the_site_or_the_front_door_reaches_every_edge() {
             "1",
             "--consistency",
             consistency,
+            "--console",
+            "off",
         ];
         let cluster = Cluster::start(&[&[origin.url().as_str()], &words[..]].concat()).await;
         run(&cluster, &["site", "add", "shop", "shop.example", "--origin", &origin.url()]).await;
@@ -101,10 +105,16 @@ async fn a_purge_at_the_site_or_the_front_door_reaches_every_edge() {
     }
 }
 
-/// WP Rocket and Magento close the connection after their request, and send many at once.
 #[tokio::test]
-async fn no_purge_is_lost_if_its_sender_does_not_wait() {
-    let cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
+async fn up_logs_requests_keeps_every_purge_and_shows_presets() {
+    let cluster = Cluster::start(&[]).await;
+    check_first_line_and_access_log(&cluster).await;
+    check_purges_of_senders_that_do_not_wait(&cluster).await;
+    check_order_of_preset_and_own_rules(&cluster).await;
+}
+
+/// WP Rocket and Magento close the connection after their request, and send many at once.
+async fn check_purges_of_senders_that_do_not_wait(cluster: &Cluster) {
     let mut targets = Vec::new();
     for url in [cluster.file().site, cluster.file().front, cluster.edge("fra").url] {
         // Together they are more than an edge sends to the control plane at once.
@@ -116,25 +126,25 @@ async fn no_purge_is_lost_if_its_sender_does_not_wait() {
             targets.push(target);
         }
     }
-    eventually("the history has every purge", WAIT_TIMEOUT, async || {
-        let history = run(&cluster, &["purge", "history", "--last", "100"]).await;
-        targets.iter().all(|target| history.contains(target)).then_some(())
+    let has_all = |text: &str| targets.iter().all(|target| text.contains(target));
+    let control = Control::for_cluster(cluster);
+    eventually("the control plane has every purge", WAIT_TIMEOUT, async || {
+        has_all(control.call(Method::GET, "/v1/purges?most=100", &[], "").await.text())
+            .then_some(())
     })
     .await;
+    let history = run(cluster, &["purge", "history", "--last", "100"]).await;
+    assert!(has_all(&history), "{history}");
 }
 
-#[tokio::test]
-async fn site_get_shows_the_preset_before_the_own_rules() {
-    let (cluster, folder) = (
-        Cluster::start(&["--regions", "fra", "--replicas", "1"]).await,
-        tempfile::tempdir().unwrap(),
-    );
+async fn check_order_of_preset_and_own_rules(cluster: &Cluster) {
+    let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("site.toml");
     let text = "hosts = ['a.example']\norigin = 'http://127.0.0.1:1'\npreset = 'django'\ndefault_ttl = '7m'\n\
                 [[rule]]\nname = 'django-paths'\nwhen.path = ['/backend/*']\nbypass = true";
     std::fs::write(&file, text).unwrap();
-    run(&cluster, &["site", "put", "a", file.to_str().unwrap()]).await;
-    let shown: toml::Table = run(&cluster, &["site", "get", "a"]).await.parse().unwrap();
+    run(cluster, &["site", "put", "a", file.to_str().unwrap()]).await;
+    let shown: toml::Table = run(cluster, &["site", "get", "a"]).await.parse().unwrap();
     let names: Vec<_> = shown["rule"]
         .as_array()
         .unwrap()
@@ -203,9 +213,7 @@ async fn up_suggests_no_preset_for_a_server_with_a_single_page_app() {
     assert!(!cluster.up().stderr().contains("--preset"));
 }
 
-#[tokio::test]
-async fn up_prints_the_site_first_and_logs_its_requests() {
-    let cluster = Cluster::start(&[]).await;
+async fn check_first_line_and_access_log(cluster: &Cluster) {
     let site = cluster.file().site;
     assert!(cluster.up().stdout().starts_with(&format!("Site     {site}/\n")));
     for _ in 0..2 {
@@ -213,7 +221,7 @@ async fn up_prints_the_site_first_and_logs_its_requests() {
     }
     let want = "127.0.0.1 \"GET /?page=2&token=REDACTED\" 200 hit";
     eventually("the hit is logged", WAIT_TIMEOUT, async || {
-        run(&cluster, &["logs", "--access"]).await.contains(want).then_some(())
+        run(cluster, &["logs", "--access"]).await.contains(want).then_some(())
     })
     .await;
 }

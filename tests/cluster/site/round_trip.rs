@@ -8,7 +8,7 @@ use meridian_tests::origin::{PROBE, ScriptedOrigin, ok, status};
 use meridian_tests::process::Process;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
-use crate::site::files::{SMALL, save, wait_for_output};
+use crate::site::files::{save, wait_for_output};
 
 #[tokio::test]
 async fn up_serves_the_same_site_from_the_output_of_site_get() {
@@ -57,8 +57,14 @@ async fn up_serves_the_same_site_from_the_output_of_site_get() {
 }
 
 #[tokio::test]
-async fn site_get_keeps_invisible_characters_for_a_file() {
-    let cluster = Cluster::start(&SMALL).await;
+async fn site_get_and_site_put_lose_nothing() {
+    let origin = ScriptedOrigin::start().await;
+    let cluster = Cluster::start(&[&origin.url(), "--console", "off"]).await;
+    check_purge_allow(&origin, &cluster).await;
+    check_invisible_characters(&cluster).await;
+}
+
+async fn check_invisible_characters(cluster: &Cluster) {
     let file = cluster.home().join("site.toml");
     let body = "\"a\u{200c}b\""; // as in Persian
     save(
@@ -122,10 +128,8 @@ async fn up_names_the_cause_and_no_setting_that_would_not_help() {
     }
 }
 
-#[tokio::test]
-async fn site_put_gives_a_file_the_same_purge_allow_as_up() {
-    let origin = ScriptedOrigin::start().await;
-    let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
+/// `site put` gives a file the same `purge_allow` as `up` does.
+async fn check_purge_allow(origin: &ScriptedOrigin, cluster: &Cluster) {
     let file = cluster.home().join("site.toml");
     let read_networks = async || {
         let site = cluster.run_ok(&["site", "get", "default", "--json"]).await;

@@ -56,20 +56,18 @@ fn site(origin: &str) -> Value {
     site
 }
 
-/// All files below `folder` that contain `text`.
-fn with(folder: &Path, text: &str) -> Vec<PathBuf> {
-    let mut found = Vec::new();
+/// All files below `folder` with their text. A socket or a file that has just gone has none.
+fn read_files(folder: &Path) -> Vec<(PathBuf, String)> {
+    let mut files = Vec::new();
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() && !path.is_symlink() {
-            found.extend(with(&path, text));
-        } else if let Ok(bytes) = fs::read(&path) // a socket or a file that has just gone has no text
-            && bytes.windows(text.len()).any(|part| part == text.as_bytes())
-        {
-            found.push(path);
+            files.extend(read_files(&path));
+        } else if let Ok(bytes) = fs::read(&path) {
+            files.push((path, String::from_utf8_lossy(&bytes).into_owned()));
         }
     }
-    found
+    files
 }
 
 /// Waits until the edge shows the origin its credentials.
@@ -180,12 +178,16 @@ async fn no_output_or_file_has_a_secret(arguments: &[&str]) {
     let edge = cluster.kill("fra-1");
     cluster.wait_for_restart(&edge).await;
     is_served(&cluster).await;
-    assert!(said.iter().any(|text| text.contains(HOST)) && !with(cluster.home(), HOST).is_empty());
+    let files = read_files(cluster.home());
+    let find_files = |text: &str| {
+        Vec::from_iter(files.iter().filter(|file| file.1.contains(text)).map(|file| &file.0))
+    };
+    assert!(said.iter().any(|text| text.contains(HOST)) && !find_files(HOST).is_empty());
     said.push(cluster.up().stderr());
     for secret in TEXTS {
         let shown: Vec<_> = said.iter().filter(|text| text.contains(secret)).collect();
         assert!(shown.is_empty(), "{secret}: {shown:?}");
-        let files: Vec<PathBuf> = with(cluster.home(), secret);
+        let files = find_files(secret);
         assert!(files.is_empty(), "{secret}: {files:?}");
     }
 }

@@ -32,7 +32,7 @@ impl Shop {
     async fn start() -> Self {
         let origin = ScriptedOrigin::start().await;
         origin.script_default(ok("page").header("cache-control", "max-age=3600"));
-        let cluster = Cluster::start(&["--regions", "fra,iad", "--replicas", "1"]).await;
+        let cluster = Cluster::start(&["--regions", "fra,iad", "--console", "off"]).await;
         let shop = Self { cluster, origin, folder: tempfile::tempdir().unwrap() };
         shop.run_json(&["site", "put", "shop", &shop.write_file("")]).await;
         shop
@@ -58,11 +58,14 @@ impl Shop {
 
     /// Sends a workload, half to each edge, and returns its hit ratio.
     async fn send_requests(&self, make_path: impl Fn(usize) -> String) -> f64 {
-        let (edges, mut hits) = (["fra", "iad"].map(|region| self.cluster.edge(region).url), 0);
-        for number in 0..REQUESTS {
-            let url = format!("{}{}", edges[number * 2 / REQUESTS], make_path(number));
-            let reply = Client::get_with(&url, &[("host", HOST)]).await;
-            hits += usize::from(reply.cache_status().contains("; hit"));
+        let mut hits = 0;
+        for (region, numbers) in [("fra", 0..REQUESTS / 2), ("iad", REQUESTS / 2..REQUESTS)] {
+            let mut client = Client::http1(&self.cluster.edge(region).url).await.unwrap();
+            for number in numbers {
+                let request = Request::get(make_path(number)).header("host", HOST);
+                let reply = client.send(request.body(Bytes::new()).unwrap()).await.unwrap();
+                hits += usize::from(reply.cache_status().contains("; hit"));
+            }
         }
         hits as f64 / REQUESTS as f64
     }
@@ -100,8 +103,14 @@ fn make_clicked_path(round: usize, number: usize) -> String {
 }
 
 #[tokio::test]
-async fn advice_gives_the_hit_ratio_that_the_trial_predicts() {
+async fn a_trial_confirms_advice_and_fails_where_none_is_given() {
     let shop = Shop::start().await;
+
+    check_predicted_hit_ratio(&shop).await;
+    check_parameter_that_rarely_matters(&shop).await;
+}
+
+async fn check_predicted_hit_ratio(shop: &Shop) {
     let before = shop.send_requests(|number| make_clicked_path(0, number)).await;
     let cause = shop.find_cause("?gclid").await;
     assert_eq!((cause["cause"].as_str(), cause["share"].as_f64()), (Some("query"), Some(0.6)));
@@ -130,9 +139,9 @@ async fn advice_gives_the_hit_ratio_that_the_trial_predicts() {
     }
 }
 
-#[tokio::test]
-async fn a_parameter_that_rarely_matters_gets_no_advice_and_fails_the_trial() {
-    let shop = Shop::start().await;
+async fn check_parameter_that_rarely_matters(shop: &Shop) {
+    // A change of the site starts its counts again.
+    shop.run_json(&["site", "put", "shop", &shop.write_file("")]).await;
     for number in (25..2 * REQUESTS).step_by(50) {
         let rare = ok("rare").header("cache-control", "max-age=3600");
         shop.origin.script(&format!("/item?v={number}"), rare);

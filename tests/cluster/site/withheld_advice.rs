@@ -178,14 +178,20 @@ async fn reports_on_a_site_whose_visitors_all_have_sessions() {
 }
 
 #[tokio::test]
-async fn a_redirect_to_a_login_form_gets_no_rule_and_no_seed() {
+async fn two_regions_lead_to_no_false_advice() {
     let origin = ScriptedOrigin::start().await;
+    let cluster =
+        Cluster::start(&[&origin.url(), "--regions", "fra,iad", "--console", "off"]).await;
+    check_redirect_to_login_form(&origin, &cluster).await;
+    check_seed_of_differing_pages(&origin, &cluster).await;
+}
+
+/// A redirect to a login form gets no rule and no seed.
+async fn check_redirect_to_login_form(origin: &ScriptedOrigin, cluster: &Cluster) {
     origin.script("/edit", status(302).header("location", "/login?next=/edit"));
     origin.script("/old", status(301).header("location", "/login?next=/edit"));
     origin.script("/account", ok("own").header("cache-control", "private"));
     origin.script("/login?next=/edit", ok("form").header("set-cookie", "sessionid=1"));
-    let cluster =
-        Cluster::start(&[&origin.url(), "--regions", "fra,iad", "--console", "off"]).await;
     for path in ["/edit", "/old", "/account", "/login?next=/edit"] {
         cluster.edge("fra").get(path).await;
     }
@@ -201,14 +207,11 @@ async fn a_redirect_to_a_login_form_gets_no_rule_and_no_seed() {
     }
 }
 
-#[tokio::test]
-async fn a_seed_does_not_call_differing_pages_uncached() {
-    let origin = ScriptedOrigin::start().await;
+/// A seed does not call differing pages uncached.
+async fn check_seed_of_differing_pages(origin: &ScriptedOrigin, cluster: &Cluster) {
     origin.script_fn("/nonce", |_| {
         ok(rand::random::<u64>().to_string()).header("cache-control", "max-age=600")
     });
-    let cluster =
-        Cluster::start(&[&origin.url(), "--regions", "fra,iad", "--console", "off"]).await;
     let ended = cluster.run(&["seed", "/nonce"]).await;
     assert!(!ended.status.success() && ended.stderr.contains("all URLs are cached"), "{ended:?}");
 }
