@@ -9,7 +9,6 @@ use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::Process;
 use meridian_tests::raw;
-use meridian_tests::site::Site;
 use socket2::{Domain, Socket, Type};
 
 #[tokio::test]
@@ -71,28 +70,6 @@ async fn refuses_unusable_sites_at_startup() {
 }
 
 #[tokio::test]
-async fn changes_need_the_token() {
-    let cluster = Cluster::start(&["--regions", "fra"]).await;
-    let control = cluster.file().controls.first().unwrap().url.clone();
-    let intent = format!("{control}/v1/regions/fra/intent");
-    let drain = "{\"state\":\"drained\"}";
-    for token in [None, Some("not-the-token-of-this-cluster"), Some("")] {
-        let reply = Client::put_json(&intent, drain, token).await;
-        assert_eq!(
-            (reply.status.as_u16(), reply.problem_code().as_str()),
-            (401, "unauthorized"),
-            "{token:?}"
-        );
-        let challenge = reply.header("www-authenticate").unwrap_or_default();
-        assert!(challenge.starts_with("Bearer"), "{token:?}: {challenge}");
-    }
-    let regions = Client::get(&format!("{control}/v1/regions")).await;
-    assert!(!regions.text().contains("drained"), "{}", regions.text());
-    let reply = Client::put_json(&intent, drain, Some(&cluster.token())).await;
-    assert!(reply.status.is_success(), "{reply:?}");
-}
-
-#[tokio::test]
 async fn unknown_hosts_are_misdirected() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/", ok("the shop").header("cache-control", "max-age=60"));
@@ -119,10 +96,16 @@ async fn unknown_hosts_are_misdirected() {
 }
 
 #[tokio::test]
-async fn refuses_large_heads_and_continues() {
+async fn an_edge_refuses_invalid_requests_and_continues() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/", ok("fine").header("cache-control", "max-age=60"));
     let edge = EdgeProcess::start(&origin, |_| {}).await;
+    check_two_lengths(&edge, &origin).await;
+    check_large_heads(&edge).await;
+    check_invalid_http(&edge).await;
+}
+
+async fn check_large_heads(edge: &EdgeProcess) {
     let mebibyte = "x".repeat(1 << 20);
     let fields: String = (0..1_000).map(|at| format!("x-{at}: y\r\n")).collect();
     let rows = [
@@ -140,11 +123,7 @@ async fn refuses_large_heads_and_continues() {
     assert_eq!(edge.get("/").await.text(), "fine");
 }
 
-#[tokio::test]
-async fn refuses_invalid_http_and_continues() {
-    let origin = ScriptedOrigin::start().await;
-    origin.script("/", ok("fine").header("cache-control", "max-age=60"));
-    let edge = EdgeProcess::start(&origin, |_| {}).await;
+async fn check_invalid_http(edge: &EdgeProcess) {
     let rows: [&[u8]; 6] = [
         b"\x00\x01\x02\x03\r\n\r\n",
         b"GET / HTTP/1.1\r\n\r\n", // no Host: RFC 9112 section 3.2
@@ -162,12 +141,8 @@ async fn refuses_invalid_http_and_continues() {
 }
 
 /// RFC 9112 section 6.1: refused, or read by `Transfer-Encoding`, and then closed.
-#[tokio::test]
-async fn two_lengths_do_not_smuggle_requests() {
-    let origin = ScriptedOrigin::start().await;
-    origin.script("/", ok("fine"));
+async fn check_two_lengths(edge: &EdgeProcess, origin: &ScriptedOrigin) {
     origin.script("/smuggled", ok("smuggled").header("cache-control", "max-age=60"));
-    let edge = EdgeProcess::start(&origin, |_| {}).await;
     let request = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\
                    Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n\
                    GET /smuggled HTTP/1.1\r\nHost: a\r\n\r\n";
@@ -182,9 +157,20 @@ async fn two_lengths_do_not_smuggle_requests() {
 }
 
 #[tokio::test]
-async fn invalid_ranges_follow_rfc_9110() {
-    let site = Site::from_files([("/ten.txt", b"0123456789".to_vec())]);
-    let cluster = Cluster::start(&[site.argument(), "--regions", "fra"]).await;
+async fn invalid_ranges_follow_rfc_9110_and_no_path_leaves_the_folder() {
+    let home = tempfile::tempdir().unwrap();
+    std::fs::write(home.path().join("secret.txt"), "secret").unwrap();
+    let public = home.path().join("public");
+    std::fs::create_dir(&public).unwrap();
+    std::fs::write(public.join("index.html"), "public").unwrap();
+    std::fs::write(public.join("ten.txt"), "0123456789").unwrap();
+    std::os::unix::fs::symlink("../secret.txt", public.join("link.txt")).unwrap();
+    let cluster = Cluster::start(&[public.to_str().unwrap()]).await;
+    check_invalid_ranges(&cluster).await;
+    check_escaping_paths(&cluster).await;
+}
+
+async fn check_invalid_ranges(cluster: &Cluster) {
     let rows = [
         ("bytes=-3", 206, "789"),         // the last three
         ("bytes=--3", 200, "0123456789"), // negative: invalid syntax, so it is ignored (14.2)
@@ -208,15 +194,7 @@ async fn invalid_ranges_follow_rfc_9110() {
     }
 }
 
-#[tokio::test]
-async fn no_path_leaves_the_folder() {
-    let home = tempfile::tempdir().unwrap();
-    std::fs::write(home.path().join("secret.txt"), "secret").unwrap();
-    let public = home.path().join("public");
-    std::fs::create_dir(&public).unwrap();
-    std::fs::write(public.join("index.html"), "public").unwrap();
-    std::os::unix::fs::symlink("../secret.txt", public.join("link.txt")).unwrap();
-    let cluster = Cluster::start(&[public.to_str().unwrap(), "--regions", "fra"]).await;
+async fn check_escaping_paths(cluster: &Cluster) {
     let origin = cluster.file().origins.first().unwrap().url.clone();
     let paths = [
         "/../secret.txt",

@@ -27,11 +27,16 @@ async fn the_second_request_is_a_hit() {
     assert!(second.header("via").unwrap().ends_with(&edge.name), "{second:?}");
 }
 
-/// Every file through every edge, three times: uncached, cached, and over HTTP/2.
 #[tokio::test]
-async fn every_edge_serves_every_file_unchanged() {
+async fn every_edge_serves_files_unchanged_and_cuts_ranges_from_them() {
     let site = Site::small();
     let cluster = Cluster::start(&[site.argument(), "--regions", "fra,iad"]).await;
+    check_files(&cluster, &site).await;
+    check_ranges_of_a_stored_file(&cluster).await;
+}
+
+/// Every file through every edge, three times: uncached, cached, and over HTTP/2.
+async fn check_files(cluster: &Cluster, site: &Site) {
     for edge in cluster.file().edges {
         let mut http1 = Client::http1(&edge.url).await.unwrap();
         let mut http2 = Client::http2(&edge.url).await.unwrap();
@@ -55,17 +60,14 @@ async fn every_edge_serves_every_file_unchanged() {
     assert_eq!(asked, 2 * (site.files().count() as u64 + 1));
 }
 
-#[tokio::test]
-async fn cuts_ranges_from_stored_files() {
-    let site = Site::from_files([("/ten.txt", b"0123456789".to_vec())]);
-    let cluster = Cluster::start(&[site.argument(), "--regions", "fra"]).await;
-    let url = format!("{}/ten.txt", cluster.edge("fra").url);
-    assert_eq!(Client::get(&url).await.text(), "0123456789");
-    let part = Client::get_with(&url, &[("range", "bytes=2-4")]).await;
-    assert_eq!((part.status.as_u16(), part.text()), (206, "234"));
-    assert_eq!(part.header("content-range"), Some("bytes 2-4/10"));
+async fn check_ranges_of_a_stored_file(cluster: &Cluster) {
+    let url = format!("{}/style.css", cluster.edge("fra").url);
+    assert_eq!(Client::get(&url).await.text(), "body { margin: 0 }\n");
+    let part = Client::get_with(&url, &[("range", "bytes=1-3")]).await;
+    assert_eq!((part.status.as_u16(), part.text()), (206, "ody"));
+    assert_eq!(part.header("content-range"), Some("bytes 1-3/19"));
     let tag = part.header("etag").unwrap().to_owned();
     let same = Client::get_with(&url, &[("if-none-match", &tag)]).await;
     assert_eq!((same.status.as_u16(), same.body.len()), (304, 0));
-    assert_eq!(cluster.origin_requests(Some("/ten.txt")).await, 1);
+    assert_eq!(cluster.origin_requests(Some("/style.css")).await, 2, "once for each edge");
 }

@@ -8,9 +8,14 @@ use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 #[tokio::test]
-async fn purges_say_how_many_responses_they_removed() {
+async fn purge_counts_responses_and_explain_names_the_origin_and_the_rule() {
     let origin = ScriptedOrigin::start().await;
-    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra", "--replicas", "1"]).await;
+    let cluster = Cluster::start(&[&origin.url(), "--preset", "wordpress"]).await;
+    check_explained_bypass(&cluster, &origin).await;
+    check_counts_of_purges(&cluster, &origin).await;
+}
+
+async fn check_counts_of_purges(cluster: &Cluster, origin: &ScriptedOrigin) {
     let edge = cluster.edge("fra").url;
     let pages = ["/%C3%BCber%20uns.html", "/blog/a", "/blog/b", "/index.html"];
     for path in pages {
@@ -34,20 +39,24 @@ async fn purges_say_how_many_responses_they_removed() {
     assert!(explained.stdout.contains("/%C3%BCber%20uns.html"), "{explained:?}");
 }
 
-#[tokio::test]
-async fn explain_names_the_real_origin_and_the_rule_behind_a_bypass() {
-    let origin = ScriptedOrigin::start().await;
+async fn check_explained_bypass(cluster: &Cluster, origin: &ScriptedOrigin) {
     let url = origin.url();
-    let arguments = [&url, "--preset", "wordpress", "--regions", "fra", "--replicas", "1"];
-    let cluster = Cluster::start(&arguments).await;
     let explained = cluster.run(&["explain", "/wp-admin/"]).await.stdout;
     assert!(explained.contains(&format!("origin-1 at {url}:")), "{explained}");
     assert!(explained.contains("bypass: the rule wordpress-paths skips the cache"), "{explained}");
 }
 
 #[tokio::test]
-async fn config_commands_use_what_the_edges_know() {
-    let cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
+async fn commands_answer_what_people_type() {
+    let cluster = Cluster::start(&[]).await;
+    check_wildcard_seeds(&cluster).await;
+    check_answers(&cluster).await;
+    check_own_control_url(&cluster).await;
+    check_config_commands(&cluster).await;
+}
+
+/// They use what the edges know.
+async fn check_config_commands(cluster: &Cluster) {
     let site = async || -> Value {
         let ended = cluster.run(&["config", "get", "site/default"]).await;
         serde_json::from_str(&ended.stdout).unwrap_or_else(|error| panic!("{error}: {ended:?}"))
@@ -72,9 +81,7 @@ async fn config_commands_use_what_the_edges_know() {
     }
 }
 
-#[tokio::test]
-async fn seeds_take_paths_with_a_wildcard() {
-    let cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
+async fn check_wildcard_seeds(cluster: &Cluster) {
     let (typed, prefix) = (["seed", "/*", "--json"], ["seed", "--prefix", "/", "--json"]);
     let typed = cluster.run(&typed).await;
     let prefix = cluster.run(&prefix).await;
@@ -85,9 +92,8 @@ async fn seeds_take_paths_with_a_wildcard() {
     assert!(urls(&typed) == urls(&prefix) && urls(&typed) != json!(0), "{typed:?}");
 }
 
-#[tokio::test]
-async fn control_urls_of_an_own_cluster_need_no_token() {
-    let cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
+/// Only the control URL of an own cluster needs no token.
+async fn check_own_control_url(cluster: &Cluster) {
     let control = cluster.file().controls.first().unwrap().url.clone();
     let purge = ["purge", "/", "--control", &control];
     let own = cluster.run(&purge).await;
@@ -99,9 +105,7 @@ async fn control_urls_of_an_own_cluster_need_no_token() {
     assert!(refused.stderr.contains("MERIDIAN_TOKEN"), "{}", refused.stderr);
 }
 
-#[tokio::test]
-async fn commands_answer_what_people_type() {
-    let cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
+async fn check_answers(cluster: &Cluster) {
     // The edge is unhealthy for a moment if a stall delays its heartbeats.
     let healthy = ("region FRA", 0, "fra, Frankfurt: active, 1 of 1 edges healthy");
     eventually(healthy.2, WAIT_TIMEOUT, async || {
@@ -143,7 +147,7 @@ async fn commands_answer_what_people_type() {
         ("open here", 2, "unexpected argument 'here'"),
         ("stop now", 2, "unexpected argument 'now'"),
     ];
-    judge(&cluster, &rows).await;
+    judge(cluster, &rows).await;
 }
 
 #[tokio::test]

@@ -157,6 +157,8 @@ async fn opens(kind: &str) {
             "fra,iad",
             "--replicas",
             &replicas,
+            "--console",
+            "off",
             "--consistency",
             consistency.as_str().unwrap(),
         ],

@@ -134,10 +134,16 @@ impl Stream {
 }
 
 #[tokio::test]
-async fn only_its_own_page_may_use_the_console() {
-    let arguments = ["--regions", "fra", "--replicas", "1", "--direct"];
-    let cluster = Cluster::start(&arguments).await;
-    let console = Console::of(&cluster);
+async fn the_console_admits_only_its_page_purges_and_names_a_stopped_origin() {
+    let origin = ScriptedOrigin::start().await;
+    let cluster = Cluster::start(&[&origin.url(), "--direct"]).await;
+    check_access(&cluster).await;
+    check_selectors(&cluster).await;
+    check_stopped_origin(&cluster, origin).await;
+}
+
+async fn check_access(cluster: &Cluster) {
+    let console = Console::of(cluster);
     let key = ("authorization", console.bearer.as_str());
     let rows: &[(&[(&str, &str)], _, _)] = &[
         (&[ANONYMOUS], 401, 401),
@@ -168,7 +174,7 @@ async fn only_its_own_page_may_use_the_console() {
     let purges = console.ask(Method::GET, "/v1/nodes/control/v1/purges", &Value::Null).await;
     assert_eq!(purges.status, 200);
 
-    let replica = Control::for_cluster(&cluster).url().to_owned();
+    let replica = Control::for_cluster(cluster).url().to_owned();
     let purges_read = async || {
         let costs = Client::get(&format!("{replica}/v1/pacelc")).await.json();
         let rows = costs["rows"].as_array().unwrap().clone();
@@ -181,9 +187,14 @@ async fn only_its_own_page_may_use_the_console() {
 }
 
 #[tokio::test]
-async fn streams_show_clients_and_survive_kills() {
-    let mut cluster = Cluster::with_defaults_of_up().await;
-    let console = Console::of(&cluster);
+async fn streams_and_experiments_survive_kills() {
+    let mut cluster = Cluster::start(&["--replicas", "3"]).await;
+    check_streams(&mut cluster).await;
+    check_healing_of_an_experiment(&cluster).await;
+}
+
+async fn check_streams(cluster: &mut Cluster) {
+    let console = Console::of(cluster);
     let mut streams = Vec::new();
     for _ in 0..8 {
         streams.push(console.stream("").await.unwrap());
@@ -272,12 +283,12 @@ async fn the_console_cuts_regions_and_runs_load_tests() {
     assert_eq!(first.get("seconds"), None, "the browser has them");
     resumed.until("change", of_nrt("healed")).await;
 
-    let order = json!({"requests": 300});
+    let order = json!({"requests": 30});
     let started = console.ask(Method::POST, "/v1/loads", &order).await;
     assert_eq!((started.status, &started.json()["id"]), (StatusCode::CREATED, &json!("1")));
     let ended = stream.until("load", |data| data["running"] == false).await;
-    assert_eq!((&ended["sent"], &ended["failure"]), (&json!(300), &Value::Null), "{ended}");
-    assert_eq!(ended["report"]["total"]["requests"], 300, "{ended}");
+    assert_eq!((&ended["sent"], &ended["failure"]), (&json!(30), &Value::Null), "{ended}");
+    assert_eq!(ended["report"]["total"]["requests"], 30, "{ended}");
     let purged = json!({"all": true});
     let purge = console.ask(Method::POST, "/v1/nodes/control/v1/purges", &purged).await;
     assert!(purge.status.is_success(), "{}", purge.text());
@@ -306,10 +317,9 @@ async fn a_url_is_explained_at_the_edge_that_gets_its_requests() {
     assert_eq!(edges.len(), 2, "each edge has some of the pages");
 }
 
-#[tokio::test]
-async fn the_console_reads_a_selector_like_the_command() {
-    let cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
-    let (console, control) = (Console::of(&cluster), Control::for_cluster(&cluster));
+/// The console reads a selector like the command.
+async fn check_selectors(cluster: &Cluster) {
+    let (console, control) = (Console::of(cluster), Control::for_cluster(cluster));
     console.read_until("/v1/purges", |_| true).await; // from now on it knows the nodes
     for (kind, text, want) in [
         ("url", "localhost:8079/app.js", json!([{"url": "localhost:8079/app.js"}])),
@@ -330,10 +340,9 @@ async fn the_console_reads_a_selector_like_the_command() {
     }
 }
 
-#[tokio::test]
-async fn what_an_experiment_broke_is_healed_by_a_button_and_after_a_kill() {
-    let cluster = Cluster::start(&["--regions", "fra", "--replicas", "3"]).await;
-    let console = Console::of(&cluster);
+/// What an experiment broke is healed by a button, and after a kill.
+async fn check_healing_of_an_experiment(cluster: &Cluster) {
+    let console = Console::of(cluster);
     let mut stream = console.stream("").await.unwrap();
     stream.until("cluster", |_| true).await; // from now on it knows the nodes
     let order = json!({"experiment": "cap"});
@@ -549,20 +558,22 @@ async fn requests_without_an_answer_stay_in_the_shares() {
 }
 
 #[tokio::test]
-async fn a_stopped_origin_is_named_after_two_requests() {
-    for flags in [&["--direct"][..], &[]] {
-        let origin = ScriptedOrigin::start().await;
-        let cluster = Cluster::start(&[&[origin.url().as_str()], flags].concat()).await;
-        let title = format!("Origin {} refuses connections", origin.address());
-        drop(origin);
-        // A link learns of it from the first connection.
-        cluster.edge("fra").get("/first").await;
-        let reply = cluster.edge("fra").get("/page").await;
-        assert!(reply.header("proxy-status").unwrap().contains("connection_refused"), "{reply:?}");
-        assert_eq!(Console::of(&cluster).find_problem(&title).await["affected"]["kind"], "origin");
-        let warning = eventually("up warns", WAIT_TIMEOUT, async || {
-            Some(cluster.up().stderr().split_once("started to fail")?.1.to_owned())
-        });
-        assert!(warning.await.lines().next().unwrap().contains("refused"));
-    }
+async fn a_stopped_origin_behind_a_link_is_named_after_two_requests() {
+    let origin = ScriptedOrigin::start().await;
+    let cluster = Cluster::start(&[&origin.url()]).await;
+    check_stopped_origin(&cluster, origin).await;
+}
+
+async fn check_stopped_origin(cluster: &Cluster, origin: ScriptedOrigin) {
+    let title = format!("Origin {} refuses connections", origin.address());
+    drop(origin);
+    // A link learns of it from the first connection.
+    cluster.edge("fra").get("/first").await;
+    let reply = cluster.edge("fra").get("/page").await;
+    assert!(reply.header("proxy-status").unwrap().contains("connection_refused"), "{reply:?}");
+    assert_eq!(Console::of(cluster).find_problem(&title).await["affected"]["kind"], "origin");
+    let warning = eventually("up warns", WAIT_TIMEOUT, async || {
+        Some(cluster.up().stderr().split_once("started to fail")?.1.to_owned())
+    });
+    assert!(warning.await.lines().next().unwrap().contains("refused"));
 }

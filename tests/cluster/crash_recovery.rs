@@ -11,14 +11,20 @@ async fn get(edge: &Node, path: &str) -> meridian_tests::client::Reply {
 }
 
 #[tokio::test]
-async fn killed_edges_are_restarted() {
+async fn the_others_continue_without_an_edge_or_all_replicas() {
     let site = Site::small();
-    let mut cluster =
-        Cluster::with_default_timeouts(&[site.argument(), "--regions", "fra,iad"]).await;
-    let other = cluster.edge("iad");
+    let arguments =
+        [site.argument(), "--regions", "fra,iad", "--replicas", "3", "--console", "off"];
+    let mut cluster = Cluster::with_default_timeouts(&arguments).await;
+    check_killed_edge(&mut cluster).await;
+    check_killed_replicas(&mut cluster).await;
+}
+
+async fn check_killed_edge(cluster: &mut Cluster) {
+    let other = cluster.edge("fra");
     assert_eq!(get(&other, "/style.css").await.status, 200);
 
-    let killed = cluster.kill("fra-1");
+    let killed = cluster.kill("iad-1");
     let stored = get(&other, "/style.css").await;
     assert!(stored.cache_status().contains("; hit"), "{stored:?}");
     assert_eq!(get(&other, "/img/all.png").await.status, 200);
@@ -29,30 +35,20 @@ async fn killed_edges_are_restarted() {
     assert!(empty.cache_status().contains("fwd=uri-miss"), "{empty:?}");
     let front = format!("{}/style.css", cluster.file().front);
     eventually("the front door sends clients to it again", WAIT_TIMEOUT, async || {
-        let reply = Client::get_with(&front, &[("meridian-from", "fra")]).await;
+        let reply = Client::get_with(&front, &[("meridian-from", "iad")]).await;
         (reply.header("location") == Some(format!("{}/style.css", back.url).as_str())).then_some(())
     })
     .await;
 }
 
-#[tokio::test]
-async fn edges_and_front_door_continue_without_control() {
-    let site = Site::small();
-    let mut cluster = Cluster::with_default_timeouts(&[
-        site.argument(),
-        "--regions",
-        "fra,iad",
-        "--replicas",
-        "3",
-    ])
-    .await;
+async fn check_killed_replicas(cluster: &mut Cluster) {
     let edge = cluster.edge("fra");
     assert_eq!(get(&edge, "/style.css").await.status, 200);
 
     let names = ["control-1", "control-2", "control-3"];
     let killed = names.map(|name| cluster.kill(name));
     assert!(get(&edge, "/style.css").await.cache_status().contains("; hit"));
-    assert_eq!(get(&edge, "/img/all.png").await.status, 200, "misses need no control plane");
+    assert_eq!(get(&edge, "/a/b/c/d/deep.json").await.status, 200, "misses need no control plane");
     let front = format!("{}/style.css", cluster.file().front);
     let steered = async || {
         let sent = Client::get_with(&front, &[("meridian-from", "fra")]).await;
@@ -75,26 +71,30 @@ async fn edges_and_front_door_continue_without_control() {
 }
 
 #[tokio::test]
-async fn edges_serve_stored_responses_without_the_origin() {
-    let site = Site::small();
-    let mut cluster = Cluster::start(&[site.argument(), "--regions", "fra"]).await;
+async fn the_origin_the_front_door_an_edge_and_up_itself_return() {
+    let mut cluster = Cluster::start(&[]).await;
+    check_killed_origin(&mut cluster).await;
+    check_killed_front_door(&cluster).await;
+    check_stopped_edge(&mut cluster).await;
+    check_another_site_after_a_crash(&mut cluster).await;
+}
+
+async fn check_killed_origin(cluster: &mut Cluster) {
     let edge = cluster.edge("fra");
-    let before = get(&edge, "/style.css").await;
+    let before = get(&edge, "/styles.css").await;
     assert_eq!(before.status, 200);
 
     let killed = cluster.kill("origin-1");
-    let stored = get(&edge, "/style.css").await;
+    let stored = get(&edge, "/styles.css").await;
     assert!(stored.cache_status().contains("; hit"), "{stored:?}");
     assert_eq!(stored.body, before.body);
 
     let back = cluster.wait_for_restart(&killed).await;
-    assert_eq!(Client::get(&format!("{}/img/all.png", back.url)).await.status, 200);
-    assert_eq!(get(&edge, "/img/all.png").await.status, 200);
+    assert_eq!(Client::get(&format!("{}/app.js", back.url)).await.status, 200);
+    assert_eq!(get(&edge, "/app.js").await.status, 200);
 }
 
-#[tokio::test]
-async fn a_killed_front_door_is_restarted() {
-    let cluster = Cluster::start(&["--regions", "fra"]).await;
+async fn check_killed_front_door(cluster: &Cluster) {
     let front = format!("{}/", cluster.file().front);
     let killed = cluster.kill_front();
     eventually("the front door answers again", WAIT_TIMEOUT, async || {
@@ -104,9 +104,7 @@ async fn a_killed_front_door_is_restarted() {
     .await;
 }
 
-#[tokio::test]
-async fn stopping_edges_unregister_first() {
-    let mut cluster = Cluster::start(&["--regions", "fra,iad"]).await;
+async fn check_stopped_edge(cluster: &mut Cluster) {
     let ended = cluster.file().node("fra-1").clone();
     send_signal(ended.pid.unwrap(), Signal::TERM);
     cluster.wait_for_restart(&ended).await;
@@ -114,10 +112,8 @@ async fn stopping_edges_unregister_first() {
     assert!(log.contains("unregistered from the control plane"), "{log}");
 }
 
-#[tokio::test]
-async fn goes_on_with_another_site_after_everything_crashed() {
+async fn check_another_site_after_a_crash(cluster: &mut Cluster) {
     let site = Site::small();
-    let mut cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
     let dir = cluster.dir().to_str().unwrap().to_owned();
     for words in [["region", "syd", "add"], ["region", "fra", "drain"]] {
         let ended = Process::run(&[&words[..], &["--dir", &dir]].concat()).await;

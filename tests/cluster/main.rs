@@ -8,7 +8,6 @@ mod console;
 mod console_files;
 mod control_plane;
 mod crash_recovery;
-mod cross_site_requests;
 mod demo_output;
 mod demo_own_site;
 mod demos;

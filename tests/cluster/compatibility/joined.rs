@@ -48,11 +48,13 @@ impl Joined {
             fs::write(dir.join(file), text).unwrap();
         }
         let mut nodes = Vec::new();
-        for role in ["control", "edge"] {
+        for (role, admin) in [("control", &ports[2]), ("edge", &ports[1])] {
+            let ready = format!("http://{}/readyz", bound_address(admin));
             let config = format!("{}/{role}/{role}.toml", dir.display());
             let mut node = Process::start(&dir.join(role), &[role, "--config", &config]);
             eventually(format!("the {role} is ready"), WAIT_TIMEOUT, async || {
                 assert!(node.is_running(), "the {role} has ended:\n{}", node.stderr());
+                Client::try_get(&ready).await.ok().filter(|reply| reply.status == 200)?;
                 Process::run(&["check", "--ready", &config]).await.status.success().then_some(())
             })
             .await;
@@ -103,8 +105,13 @@ impl Joined {
 }
 
 #[tokio::test]
-async fn a_joined_edge_returns_with_its_disk() {
+async fn the_nodes_of_0_3_0_return_with_their_disk_and_site_history() {
     let cluster = Joined::start(V0_3).await;
+    check_nodes_and_disk(&cluster).await;
+    check_rollback(&cluster).await;
+}
+
+async fn check_nodes_and_disk(cluster: &Joined) {
     let mut nodes = read_recording(V0_3, "nodes.json");
     // Replicas forget a join when the certificate that they issued expires.
     let expires = &mut nodes["nodes"][1]["expires"];
@@ -139,9 +146,7 @@ async fn a_joined_edge_returns_with_its_disk() {
     assert_eq!(cluster.get("/staff/pay.bin").await.status, 403);
 }
 
-#[tokio::test]
-async fn the_site_history_can_be_read_and_rolled_back() {
-    let cluster = Joined::start(V0_3).await;
+async fn check_rollback(cluster: &Joined) {
     cluster.roll_back(V0_3).await;
     // The recorded rules have the empty lists that 0.3.0 wrote, and keep their meaning.
     cluster.origin.script_default(ok("menu"));

@@ -46,15 +46,21 @@ fn confirm_etags(origin: &ScriptedOrigin) {
 }
 
 #[tokio::test]
-async fn responses_with_a_plain_max_age_stay_hits() {
+async fn public_responses_stay_and_guessed_ttls_end() {
     let (origin, edge, home) = start_edge().await;
     confirm_etags(&origin);
+    check_plain_max_age(&edge, &home).await;
+    check_public_responses(&origin, &edge).await;
+    check_guessed_ttls(&origin, &edge).await;
+}
+
+async fn check_plain_max_age(edge: &EdgeProcess, home: &TempDir) {
     // A clock that is behind that of the recording makes every response stale.
     let disk = fs::metadata(home.path().join("meridian/disk")).unwrap();
     let is_fresh = disk.modified().unwrap() < SystemTime::now();
     for host in HOSTS {
         for path in ["/page", "/script.js"] {
-            let reply = get_as_guest(&edge, host, path).await;
+            let reply = get_as_guest(edge, host, path).await;
             let is_kept = reply.is_hit() && reply.text() == "recorded";
             assert!(is_kept || !is_fresh, "{host}{path}: {reply:?}");
         }
@@ -62,14 +68,12 @@ async fn responses_with_a_plain_max_age_stay_hits() {
     assert_eq!(edge.metric("edge_disk_errors_total").await, 0.0);
 }
 
-#[tokio::test]
-async fn a_public_response_costs_one_304() {
-    let (origin, edge, _home) = start_edge().await;
-    confirm_etags(&origin);
+/// Each costs one 304.
+async fn check_public_responses(origin: &ScriptedOrigin, edge: &EdgeProcess) {
     for path in ["/public.js", "/public-for-user.js", "/photo.jpg"] {
         for host in HOSTS {
             for is_hit in [false, true] {
-                let reply = get_as_guest(&edge, host, path).await;
+                let reply = get_as_guest(edge, host, path).await;
                 assert_eq!((reply.text(), reply.is_hit()), ("recorded", is_hit), "{host}{path}");
             }
         }
@@ -105,13 +109,11 @@ async fn a_response_for_a_user_does_not_replace_a_dead_origin() {
     assert_nothing_private_is_served(&edge).await;
 }
 
-#[tokio::test]
-async fn guessed_ttls_of_data_and_errors_end() {
-    let (origin, edge, _home) = start_edge().await;
+async fn check_guessed_ttls(origin: &ScriptedOrigin, edge: &EdgeProcess) {
     origin.script_default(ok("new"));
     for host in HOSTS {
         for path in ["/data.json", "/missing"] {
-            assert_eq!(get_as_guest(&edge, host, path).await.text(), "new", "{host}{path}");
+            assert_eq!(get_as_guest(edge, host, path).await.text(), "new", "{host}{path}");
         }
     }
 }

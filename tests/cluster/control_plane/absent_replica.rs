@@ -8,7 +8,7 @@ use http::Method;
 use meridian_tests::client::Client;
 use meridian_tests::control::Control;
 use meridian_tests::edge::{bound_address, reserve_port};
-use meridian_tests::init_cluster::{InitCluster, InitNode};
+use meridian_tests::init_cluster::InitCluster;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::{FrozenProcess, Process, Signal, freeze};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
@@ -36,39 +36,56 @@ fn connect_to(cluster: &InitCluster, replica: &str) -> Control {
 /// Freezes the replica that every list has first, and waits for another leader.
 async fn freeze_first_replica(cluster: &InitCluster) -> FrozenProcess {
     let frozen = freeze(cluster.node("control-1").process().pid());
-    eventually("the others have a leader", WAIT_TIMEOUT * 3, async || {
-        let status = cluster.node("control-2").get_admin("/v1/status").await.json();
-        (status["leader"].as_str()? != "control-1").then_some(())
-    })
-    .await;
+    wait_for_other_leader(cluster, "control-1").await;
     frozen
 }
 
-async fn wait_for_quorum(replica: &InitNode) {
-    eventually(format!("{} is in the quorum", replica.name), WAIT_TIMEOUT * 3, async || {
-        let reply = Client::try_get(&format!("{}{IN_QUORUM}", replica.admin)).await.ok()?;
-        (reply.status == 200).then_some(())
+async fn wait_for_other_leader(cluster: &InitCluster, absent: &str) {
+    eventually("the others have a leader", WAIT_TIMEOUT * 3, async || {
+        let status = cluster.node("control-2").get_admin("/v1/status").await.json();
+        (status["leader"].as_str()? != absent).then_some(())
     })
     .await;
 }
 
+async fn wait_for_quorum(cluster: &InitCluster) {
+    for replica in REPLICAS.map(|name| cluster.node(name)) {
+        eventually(format!("{} is in the quorum", replica.name), WAIT_TIMEOUT * 3, async || {
+            let reply = Client::try_get(&format!("{}{IN_QUORUM}", replica.admin)).await.ok()?;
+            (reply.status == 200).then_some(())
+        })
+        .await;
+    }
+}
+
 #[tokio::test]
-async fn commands_pass_a_silent_replica() {
-    let cluster = start_cluster().await;
-    let _frozen = freeze_first_replica(&cluster).await;
+async fn callers_pass_an_absent_replica_and_the_others_report_their_quorum() {
+    let mut cluster = start_cluster().await;
+    check_wait_to_stop(&mut cluster).await;
+    check_nodes_with_a_silent_replica(&mut cluster).await;
+    check_commands_with_a_silent_replica(&mut cluster).await;
+    check_quorum_reports(&mut cluster).await;
+}
+
+async fn check_commands_with_a_silent_replica(cluster: &mut InitCluster) {
+    wait_for_quorum(cluster).await;
+    // A new edge follows the first replica again.
+    cluster.node_mut("fra-1").start().await;
+    cluster.wait_for_state("fra-1", &["healthy"]).await;
+    let _frozen = freeze_first_replica(cluster).await;
     cluster.run_json(&["config", "put", "notes/a", "1"]).await; // has no idempotency key
     cluster.run_json(&["purge", "--all", "--wait", "effective", "--timeout", "30s"]).await;
 }
 
-#[tokio::test]
-async fn edges_and_front_doors_pass_a_silent_replica() {
+/// Leaves the edge stopped.
+async fn check_nodes_with_a_silent_replica(cluster: &mut InitCluster) {
     let origin = ScriptedOrigin::start().await;
     origin.script_default(ok("page"));
-    let mut cluster = start_cluster().await;
+    wait_for_quorum(cluster).await;
     cluster.put_site(&origin.url(), "purge_allow = ['127.0.0.1/32']").await;
     let front = cluster.add("front", "fra").await;
     cluster.node_mut(&front).stop(Signal::KILL).await;
-    let _frozen = freeze_first_replica(&cluster).await;
+    let _frozen = freeze_first_replica(cluster).await;
 
     let url = format!("{}/", cluster.node("fra-1").url);
     let method = Method::from_bytes(b"PURGE").unwrap();
@@ -82,18 +99,20 @@ async fn edges_and_front_doors_pass_a_silent_replica() {
     assert_eq!(cluster.node(&front).get("/").await.text(), "page");
 
     cluster.node_mut("fra-1").stop(Signal::TERM).await;
-    let listed = connect_to(&cluster, "control-2").call(Method::GET, "/v1/edges", &[], "").await;
+    let listed = connect_to(cluster, "control-2").call(Method::GET, "/v1/edges", &[], "").await;
     assert_eq!(listed.json()["edges"], json!([]));
+    cluster.node_mut(&front).stop(Signal::KILL).await;
 }
 
-#[tokio::test]
-async fn a_replica_is_in_the_quorum_only_if_the_leader_reaches_it() {
-    let mut cluster = start_cluster().await;
+/// A replica is in the quorum only if the leader reaches it.
+async fn check_quorum_reports(cluster: &mut InitCluster) {
+    wait_for_quorum(cluster).await;
     // As with a stale DNS entry: it reaches the others, which still use its former address.
     let port = reserve_port();
     let address = bound_address(&port);
+    cluster.node_mut("control-3").stop(Signal::TERM).await;
+    wait_for_other_leader(cluster, "control-3").await;
     let moved = cluster.node_mut("control-3");
-    moved.stop(Signal::TERM).await;
     let config = fs::read(moved.config()).unwrap();
     let admin = std::mem::replace(&mut moved.admin, format!("http://{address}"));
     moved.edit_config(&format!("listen = '{address}'"));
@@ -110,17 +129,12 @@ async fn a_replica_is_in_the_quorum_only_if_the_leader_reaches_it() {
     assert_eq!(cluster.node("control-1").get_admin(IN_QUORUM).await.status, 503);
     cluster.node_mut("control-2").start().await;
     cluster.node_mut("control-3").start().await;
-    for name in REPLICAS {
-        wait_for_quorum(cluster.node(name)).await;
-    }
+    wait_for_quorum(cluster).await;
 }
 
-#[tokio::test]
-async fn a_replica_waits_to_stop_while_the_majority_needs_it() {
-    let mut cluster = start_cluster().await;
-    for name in REPLICAS {
-        wait_for_quorum(cluster.node(name)).await;
-    }
+/// A replica waits to stop while the majority needs it.
+async fn check_wait_to_stop(cluster: &mut InitCluster) {
+    wait_for_quorum(cluster).await;
     cluster.node_mut("control-2").stop(Signal::TERM).await;
     let addresses = REPLICAS.map(|name| cluster.node(name).admin.replace("http://", ""));
     let all = addresses.join(",");

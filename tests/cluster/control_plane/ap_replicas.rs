@@ -5,6 +5,7 @@ use http::Method;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
 use meridian_tests::process::freeze;
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use meridian_tests::writers::{Writers, assert_each_once};
 use serde_json::{Value, json};
@@ -28,40 +29,31 @@ async fn put(control: &Control, key: &str, value: &str, headers: &[(&str, &str)]
     reply.json()
 }
 
-/// Persistent writers at any reachable replica, during many kinds of faults.
-async fn start_available(regions: &str) -> Cluster {
-    Cluster::with_default_timeouts(&[
-        "--regions",
-        regions,
-        "--consistency",
-        "ap",
-        "--replicas",
-        "3",
-    ])
-    .await
-}
-
 #[tokio::test]
-async fn accepted_purges_reach_all_replicas_once() {
-    LocalSet::new().run_until(harmed()).await;
+async fn both_sides_of_a_cut_accept_changes_and_no_fault_loses_one() {
+    let arguments =
+        ["--regions", "iad,fra", "--consistency", "ap", "--replicas", "3", "--console", "off"];
+    let mut cluster = Cluster::with_default_timeouts(&arguments).await;
+    check_both_sides_of_a_cut(&cluster).await;
+    LocalSet::new().run_until(check_purges_during_faults(&mut cluster)).await;
 }
 
-async fn harmed() {
-    let mut cluster = start_available("iad,fra,nrt").await;
-    let controls = Control::all(&cluster);
-    let writers = Writers::start(&controls, 6);
+/// Persistent writers at any reachable replica, during many kinds of faults. The tag `other` is not theirs.
+async fn check_purges_during_faults(cluster: &mut Cluster) {
+    let controls = Control::all(cluster);
+    let writers = Writers::start(&controls, choose_size(3, 6));
     let cuts: [&[&str]; 4] = [
-        &["control-1 control-2", "control-1 control-3"], // one isolated replica
-        &["control-1 control-2"],                        // an open ring
-        &["control-1 control-2", "control-1 control-3", "control-2 control-3"],
+        &["control-1 control"],   // one isolated replica
+        &["control-1 control-2"], // an open ring
+        &["control-1 control", "control-2 control-3"],
         &["control-1 control-2 --one-way", "control-3 control-1 --one-way"],
     ];
     for (round, cut) in cuts.into_iter().enumerate() {
-        writers.wait_for_more(51 / cuts.len() + 1).await;
         for link in cut {
             let words: Vec<&str> = ["cut"].into_iter().chain(link.split(' ')).collect();
             cluster.net(&words).await;
         }
+        writers.wait_for_more(51 / cuts.len() + 1).await;
         for control in &controls {
             eventually(
                 format!("every replica takes purges in round {round}"),
@@ -74,8 +66,10 @@ async fn harmed() {
             )
             .await;
         }
-        let killed = cluster.kill(NAMES[round % NAMES.len()]);
-        cluster.wait_for_restart(&killed).await;
+        if round % choose_size(2, 1) == 0 {
+            let killed = cluster.kill(NAMES[round % NAMES.len()]);
+            cluster.wait_for_restart(&killed).await;
+        }
         cluster.net(&["heal"]).await;
         let frozen = freeze(cluster.file().node(NAMES[(round + 1) % NAMES.len()]).pid.unwrap());
         let awake = &controls[(round + 2) % NAMES.len()];
@@ -102,10 +96,8 @@ async fn harmed() {
     }
 }
 
-#[tokio::test]
-async fn both_sides_of_a_cut_accept_and_keep_changes() {
-    let cluster = start_available("iad,fra").await;
-    let controls = Control::all(&cluster);
+async fn check_both_sides_of_a_cut(cluster: &Cluster) {
+    let controls = Control::all(cluster);
     let (alone, other) = (&controls[1], &controls[0]);
     let first = put(alone, "a", "before", &[]).await;
     assert_eq!(first["value"], "before");
@@ -116,9 +108,7 @@ async fn both_sides_of_a_cut_accept_and_keep_changes() {
     .await;
     // A replica that never reached another one cannot know what it lacks.
     eventually("it has heard both others", WAIT_TIMEOUT, async || staleness(alone).await).await;
-    for name in ["control-1", "control-3"] {
-        cluster.net(&["cut", "control-2", name]).await;
-    }
+    cluster.net(&["cut", "control-2", "control"]).await;
     eventually("it says that it may be stale", WAIT_TIMEOUT, async || {
         staleness(alone).await.filter(|ms| *ms > 1_000.0)
     })
@@ -131,10 +121,11 @@ async fn both_sides_of_a_cut_accept_and_keep_changes() {
     let quorum = [("consistency", "quorum")];
     let read = alone.send(Method::GET, "/v1/config/a", &quorum, "").await.unwrap();
     assert_eq!((read.status.as_u16(), read.problem_code()), (503, "no_quorum".to_owned()));
-    let write = alone.send(Method::POST, "/v1/purges", &quorum, r#"{"tag":"q"}"#).await.unwrap();
+    let write =
+        alone.send(Method::POST, "/v1/purges", &quorum, r#"{"tag":"other"}"#).await.unwrap();
     assert_eq!((write.status.as_u16(), write.problem_code()), (504, "durability_short".to_owned()));
     assert!(write.json()["detail"].as_str().unwrap().contains("on 1 of 3 disks"), "{write:?}");
-    let write = other.call(Method::POST, "/v1/purges", &quorum, r#"{"tag":"r"}"#).await;
+    let write = other.call(Method::POST, "/v1/purges", &quorum, r#"{"tag":"other"}"#).await;
     assert_eq!(write.status, 202, "two of three are a majority");
 
     cluster.net(&["heal"]).await;

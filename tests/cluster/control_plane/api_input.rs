@@ -19,12 +19,19 @@ use tokio::net::TcpStream;
 type Fields<'a> = &'a [(&'a str, &'a str)];
 
 #[tokio::test]
-async fn valid_sites_reach_every_edge_and_invalid_ones_none() {
+async fn valid_input_reaches_every_edge_and_invalid_input_none() {
     let origin = ScriptedOrigin::start().await;
+    origin.script("/styles.css", ok("p {}").header("cache-control", "max-age=600"));
     // Never stored, because stored responses keep the fields that their site allowed.
     let page = ok("page").header("cache-control", "no-store").header("surrogate-key", "tag");
     origin.script("/page", page);
     let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,iad"]).await;
+    check_invalid_purges(&cluster).await;
+    check_site_changes(&cluster).await;
+    check_secrets_of_edges(&cluster).await;
+}
+
+async fn check_site_changes(cluster: &Cluster) {
     let dir = cluster.dir().to_str().unwrap().to_owned();
     let shown = async |url: &str| Client::get(url).await.header("surrogate-key").is_some();
     let pages: Vec<_> =
@@ -70,10 +77,8 @@ async fn valid_sites_reach_every_edge_and_invalid_ones_none() {
     }
 }
 
-#[tokio::test]
-async fn rejects_invalid_purges() {
-    let cluster = Cluster::start(&["--regions", "fra"]).await;
-    let control = Control::for_cluster(&cluster);
+async fn check_invalid_purges(cluster: &Cluster) {
+    let control = Control::for_cluster(cluster);
     let url = format!("{}/styles.css", cluster.edge("fra").url);
     Client::get(&url).await;
     let many = vec![json!({"tag": "a"}); 10_000];
@@ -147,10 +152,9 @@ async fn as_edge(
     client.unwrap().send(request).await.unwrap()
 }
 
-#[tokio::test]
-async fn edge_endpoints_need_that_edges_secret() {
-    let cluster = Cluster::start(&["--regions", "fra,iad"]).await;
-    let control = Control::for_cluster(&cluster);
+/// The endpoints of an edge need that edge's secret.
+async fn check_secrets_of_edges(cluster: &Cluster) {
+    let control = Control::for_cluster(cluster);
     let receipt = control.purge_everywhere(&json!({"tag": "a"})).await;
 
     // The secret of another edge is valid only for that edge.
@@ -182,14 +186,14 @@ async fn edge_endpoints_need_that_edges_secret() {
         for bearer in strangers.into_iter().chain(operator) {
             let mut headers = json.to_vec();
             headers.extend(bearer.map(|bearer| ("authorization", bearer)));
-            let reply = as_edge(&cluster, method.clone(), target, &headers, body).await;
+            let reply = as_edge(cluster, method.clone(), target, &headers, body).await;
             let reported = [401, 403].contains(&reply.status.as_u16());
             assert!(reported, "{method} {target} with {bearer:?}: {reply:?}");
         }
     }
     // A cursor of another cluster acknowledges nothing.
     let headers = [json[0], ("authorization", foreign.as_str())];
-    let reply = as_edge(&cluster, Method::POST, "/v1/edge/sin-1/ack", &headers, &ack).await;
+    let reply = as_edge(cluster, Method::POST, "/v1/edge/sin-1/ack", &headers, &ack).await;
     assert!(reply.status.is_client_error(), "{reply:?}");
     let view = control.purge_view(receipt["id"].as_str().unwrap()).await;
     assert_eq!(view["edges"]["acked"], 2, "{view}");

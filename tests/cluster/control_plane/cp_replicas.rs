@@ -14,6 +14,12 @@ use serde_json::{Value, json};
 use tokio::task::{JoinSet, LocalSet};
 use tokio_util::sync::CancellationToken;
 
+use super::pacelc::check_rows_of_partitions;
+
+async fn start_cluster(replicas: &str) -> Cluster {
+    Cluster::with_default_timeouts(&["--replicas", replicas, "--console", "off"]).await
+}
+
 /// The status of a replica.
 async fn status(control: &Control) -> Option<Value> {
     let reply = control.send(Method::GET, "/v1/status", &[], "").await.ok()?;
@@ -49,83 +55,60 @@ async fn same_history(controls: &[Control]) -> Vec<Value> {
 }
 
 #[tokio::test]
-async fn repeated_leader_failures_execute_each_purge_once() {
+async fn failures_of_leaders_and_of_all_replicas_execute_each_purge_once() {
     LocalSet::new().run_until(dying()).await;
 }
 
 async fn dying() {
-    const WRITERS: usize = 6;
-    let deaths: usize = choose_size(3, 6);
-    let mut cluster =
-        Cluster::with_default_timeouts(&["--regions", "fra", "--replicas", "3"]).await;
+    let (count, deaths) = (choose_size(3, 6), choose_size(2, 6));
+    let mut cluster = start_cluster("3").await;
     let controls = Control::all(&cluster);
-    let writers = Writers::start(&controls, WRITERS);
-    for death in 0..deaths {
-        writers.wait_for_more(WRITERS + 1).await;
-        let leader = leader(&controls).await;
-        let killed = cluster.kill(&leader);
-        let others: Vec<Control> =
-            Control::all(&cluster).into_iter().filter(|one| !one.has_url(&killed.url)).collect();
-        eventually(format!("others go on after death {death}"), WAIT_TIMEOUT, async || {
-            let order = json!({"tag": "other"});
-            let reply = others.first()?.try_purge(&order, "", Some("other")).await.ok()?;
-            (reply.status == 202).then_some(())
-        })
-        .await;
-        cluster.wait_for_restart(&killed).await;
+    let writers = Writers::start(&controls, count);
+    for _ in 0..deaths {
+        writers.wait_for_more(count + 1).await;
+        check_leader_failure(&mut cluster).await;
+    }
+    for _ in 0..choose_size(1, 3) {
+        writers.wait_for_more(count + 1).await;
+        check_common_failure(&mut cluster).await;
     }
     let accepted = writers.stop().await;
     leader(&controls).await;
     let mut history = same_history(&controls).await;
     history.retain(|purge| purge["selectors"][0]["tag"] != "other");
     assert_each_once(&history, &accepted);
-    assert!(accepted.len() > deaths * WRITERS, "{}", accepted.len());
+    assert!(accepted.len() > deaths * count, "{}", accepted.len());
     controls.first().unwrap().purge_everywhere(&json!({"tag": "last"})).await;
 }
 
-#[tokio::test]
-async fn all_replicas_recover_from_a_common_failure() {
-    LocalSet::new().run_until(dying_together()).await;
+async fn check_leader_failure(cluster: &mut Cluster) {
+    let controls = Control::all(cluster);
+    let killed = cluster.kill(&leader(&controls).await);
+    takes(controls.iter().find(|one| !one.has_url(&killed.url)).unwrap(), "other").await;
+    cluster.wait_for_restart(&killed).await;
 }
 
-async fn dying_together() {
-    let mut cluster =
-        Cluster::with_default_timeouts(&["--regions", "fra,nrt", "--replicas", "3"]).await;
-    let controls = Control::all(&cluster);
-    let writers = Writers::start(&controls, 4);
-    for round in 0..3 {
-        eventually(format!("purges are accepted in round {round}"), WAIT_TIMEOUT, async || {
-            let reply =
-                controls.first()?.try_purge(&json!({"tag": "other"}), "", None).await.ok()?;
-            (reply.status == 202).then_some(())
-        })
-        .await;
-        let names = ["control-1", "control-2", "control-3"];
-        let killed: Vec<_> = names.iter().map(|name| cluster.kill(name)).collect();
-        for node in killed {
-            cluster.wait_for_restart(&node).await;
-        }
+async fn check_common_failure(cluster: &mut Cluster) {
+    for node in ["control-1", "control-2", "control-3"].map(|name| cluster.kill(name)) {
+        cluster.wait_for_restart(&node).await;
     }
-    let accepted = writers.stop().await;
-    leader(&controls).await;
-    let mut history = same_history(&controls).await;
-    history.retain(|purge| purge["selectors"][0]["tag"] != "other");
-    assert_each_once(&history, &accepted);
-    controls.first().unwrap().purge_everywhere(&json!({"tag": "last"})).await;
 }
 
 #[tokio::test]
-async fn minorities_refuse_in_time_and_catch_up() {
-    let cluster =
-        Cluster::with_default_timeouts(&["--regions", "iad,fra,nrt", "--replicas", "3"]).await;
-    let controls = Control::all(&cluster);
+async fn minorities_refuse_and_registers_stay_linearizable() {
+    let mut cluster = start_cluster("3").await;
+    check_rows_of_partitions(&cluster).await;
+    check_refusals_of_a_minority(&cluster).await;
+    LocalSet::new().run_until(check_registers(&mut cluster)).await;
+}
+
+async fn check_refusals_of_a_minority(cluster: &Cluster) {
+    let controls = Control::all(cluster);
     let first = controls.first().unwrap();
     first.call(Method::PUT, "/v1/config/a", &[], r#"{"value":1}"#).await;
     let minority = leader(&controls).await;
     let names = ["control-1", "control-2", "control-3"];
-    for other in names.iter().filter(|name| **name != minority) {
-        cluster.net(&["cut", &minority, other]).await;
-    }
+    cluster.net(&["cut", &minority, "control"]).await;
     let at = names.iter().position(|name| **name == minority).unwrap();
     let (cut_off, other) = (&controls[at], &controls[(at + 1) % names.len()]);
 
@@ -137,7 +120,7 @@ async fn minorities_refuse_in_time_and_catch_up() {
     .await;
     let calls: [(Method, &str, &str); 4] = [
         (Method::PUT, "/v1/config/a", r#"{"value":2}"#),
-        (Method::POST, "/v1/purges", r#"{"tag":"a"}"#),
+        (Method::POST, "/v1/purges", r#"{"tag":"refused"}"#),
         (Method::GET, "/v1/config/a", ""),
         (Method::DELETE, "/v1/config/a", ""),
     ];
@@ -165,14 +148,15 @@ async fn minorities_refuse_in_time_and_catch_up() {
         .await;
     }
     let history = same_history(&controls).await;
-    assert!(history.is_empty(), "what was refused has no effect: {history:?}");
+    let has_only_earlier = history.iter().all(|purge| purge["selectors"][0]["tag"] == "a");
+    assert!(has_only_earlier, "what was refused has no effect: {history:?}");
 }
 
 /// A leader whose messages do not arrive is replaced. Of five replicas two may be missing, but not
 /// three.
 #[tokio::test]
 async fn five_replicas_tolerate_two_failures_and_one_way_links() {
-    let cluster = Cluster::with_default_timeouts(&["--regions", "fra", "--replicas", "5"]).await;
+    let cluster = start_cluster("5").await;
     let controls = Control::all(&cluster);
     let first = leader(&controls).await;
     let names: Vec<String> = (1..=5).map(|n| format!("control-{n}")).collect();
@@ -241,28 +225,18 @@ async fn refuses(control: &Control) {
 
 /// Clients of all replicas use registers while links are cut and healed; the history of each
 /// register must be linearizable.
-#[tokio::test]
-async fn registers_stay_linearizable_during_failures() {
-    LocalSet::new().run_until(judged()).await;
-}
-
-async fn judged() {
-    const ROUNDS: usize = 4;
-    let mut cluster =
-        Cluster::with_default_timeouts(&["--regions", "iad,fra,nrt", "--replicas", "3"]).await;
-    let controls = Control::all(&cluster);
-    leader(&controls).await;
+async fn check_registers(cluster: &mut Cluster) {
+    let controls = Control::all(cluster);
+    let first = leader(&controls).await;
     let (begun, enough) = (Instant::now(), CancellationToken::new());
     let mut clients = JoinSet::new();
     for client in 0..4_usize {
         clients.spawn_local(use_register(controls.clone(), client, begun, enough.clone()));
     }
     let names = ["control-1", "control-2", "control-3"];
-    for round in 0..ROUNDS {
-        let victim = names[round % names.len()];
-        for other in names.iter().filter(|name| **name != victim) {
-            cluster.net(&["cut", victim, other]).await;
-        }
+    let victims = names.into_iter().cycle().skip_while(|name| *name != first);
+    for victim in victims.take(choose_size(1, 4)) {
+        cluster.net(&["cut", victim, "control"]).await;
         let others: Vec<&Control> = names
             .iter()
             .zip(&controls)

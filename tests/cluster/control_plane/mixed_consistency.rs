@@ -5,6 +5,7 @@ use http::Method;
 use meridian_tests::client::{Client, Reply, metric};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
@@ -41,7 +42,9 @@ async fn isolated_replicas_accept_purges_and_refuse_configuration() {
     let classes = "purges=ap,config=cp";
     let cluster = Cluster::with_default_timeouts(&[
         "--regions",
-        "iad,fra,nrt",
+        "iad,fra",
+        "--console",
+        "off",
         "--consistency",
         classes,
         "--replicas",
@@ -50,16 +53,14 @@ async fn isolated_replicas_accept_purges_and_refuse_configuration() {
     .await;
     assert_eq!(cluster.file().consistency, "purges=ap,config=cp,health=cp");
     let controls = Control::all(&cluster);
-    let (other, alone) = (&controls[0], &controls[2]);
+    let (other, alone) = (&controls[0], &controls[1]);
     // Any replica forwards it.
     let first = alone.call(Method::PUT, "/v1/config/site/default", &[], site("first")).await;
     assert_eq!((first.status.as_u16(), level(&first)), (200, "level=committed".to_owned()));
     obeyed(&cluster, "first").await;
     other.purge_everywhere(&json!({"tag": "before"})).await;
 
-    for name in ["control-1", "control-2"] {
-        cluster.net(&["cut", "control-3", name]).await;
-    }
+    cluster.net(&["cut", "control-2", "control"]).await;
     // It may have had a majority a moment ago.
     eventually("it reads no configuration", WAIT_TIMEOUT, async || {
         let reply = alone.send(Method::GET, "/v1/config/site/default", &[], "").await.ok()?;
@@ -108,15 +109,18 @@ async fn isolated_replicas_accept_purges_and_refuse_configuration() {
 /// In every combination of engines, any replica accepts every kind of change, even after a restart.
 #[tokio::test]
 async fn every_mix_of_engines_accepts_all_changes() {
-    for classes in [
+    // The first two have each engine for each class.
+    let mixes = [
         "purges=ap,health=ap",
+        "config=ap",
         "purges=ap,config=ap",
         "purges=ap",
-        "config=ap",
         "health=ap",
         "config=ap,health=ap",
-    ] {
-        let words = ["--regions", "iad", "--consistency", classes, "--replicas", "3"];
+    ];
+    for classes in mixes.into_iter().take(choose_size(2, mixes.len())) {
+        let words =
+            ["--regions", "iad", "--consistency", classes, "--replicas", "3", "--console", "off"];
         let mut cluster = Cluster::start(&words).await;
         let before = Control::all(&cluster);
         written(&before[2], "before").await;

@@ -14,10 +14,9 @@ async fn row(control: &Control, operation: &str, condition: &str) -> Option<Valu
     rows.iter().find(is).cloned()
 }
 
-#[tokio::test]
-async fn partitions_have_their_own_rows() {
-    let cluster = Cluster::with_default_timeouts(&["--regions", "iad", "--replicas", "3"]).await;
-    let controls = Control::all(&cluster);
+/// Needs three replicas with default timeouts. Its purges have the tag `a`.
+pub(super) async fn check_rows_of_partitions(cluster: &Cluster) {
+    let controls = Control::all(cluster);
     let third = controls.get(2).unwrap();
     let tag = json!({ "tag": "a" });
     eventually("purges are counted as healthy", WAIT_TIMEOUT, async || {
@@ -41,4 +40,5 @@ async fn partitions_have_their_own_rows() {
     let shown = cluster.run_ok(&["status", "--pacelc"]).await;
     let is_told = |line: &str| line.contains("partitioned") && line.contains("control-3");
     assert!(shown.lines().any(is_told), "{shown}");
+    cluster.net(&["heal"]).await;
 }

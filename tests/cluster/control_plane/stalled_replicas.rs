@@ -13,11 +13,6 @@ use serde_json::Value;
 /// Longer than the default lease and election timeout together.
 const STALL: Duration = Duration::from_secs(2);
 
-async fn start() -> Cluster {
-    Cluster::with_default_timeouts(&["--regions", "fra", "--replicas", "3", "--console", "off"])
-        .await
-}
-
 fn freeze_replica(cluster: &Cluster, control: &Control) -> FrozenProcess {
     let node = cluster.file().controls.into_iter().find(|node| control.has_url(&node.url));
     freeze(node.unwrap().pid.unwrap())
@@ -52,15 +47,21 @@ fn split(cluster: &Cluster, leader: &str) -> (Control, Vec<Control>) {
 }
 
 #[tokio::test]
-async fn stalled_replicas_keep_their_leader_until_it_is_really_gone() {
+async fn stalled_replicas_keep_their_leader_and_steer_without_a_quorum() {
+    let cluster = Cluster::with_default_timeouts(&["--replicas", "3", "--console", "off"]).await;
+    check_leader_during_stalls(&cluster).await;
+    check_steering_without_a_quorum(&cluster).await;
+}
+
+/// The replicas keep their leader until it is really gone.
+async fn check_leader_during_stalls(cluster: &Cluster) {
     const ROUNDS: usize = 4;
-    let cluster = start().await;
-    let controls = Control::all(&cluster);
+    let controls = Control::all(cluster);
     let mut terms = vec![wait_for_leader(&controls).await];
     for _ in 0..ROUNDS {
-        let (leader, followers) = split(&cluster, &terms.last().unwrap().0);
-        let frozen: Vec<_> = followers.iter().map(|one| freeze_replica(&cluster, one)).collect();
-        let frozen_leader = freeze_replica(&cluster, &leader);
+        let (leader, followers) = split(cluster, &terms.last().unwrap().0);
+        let frozen: Vec<_> = followers.iter().map(|one| freeze_replica(cluster, one)).collect();
+        let frozen_leader = freeze_replica(cluster, &leader);
         pause(STALL).await;
         // The worst order: the followers run again before the leader does.
         drop(frozen);
@@ -73,16 +74,14 @@ async fn stalled_replicas_keep_their_leader_until_it_is_really_gone() {
     assert!(terms.len() < ROUNDS, "{terms:?}");
 
     let (name, term) = terms.pop().unwrap();
-    let (leader, followers) = split(&cluster, &name);
-    let _frozen = freeze_replica(&cluster, &leader);
+    let (leader, followers) = split(cluster, &name);
+    let _frozen = freeze_replica(cluster, &leader);
     let (next, next_term) = wait_for_leader(&followers).await;
     assert!(next != name && next_term > term, "{next} in term {next_term} after {name} in {term}");
 }
 
-#[tokio::test]
-async fn visitors_are_steered_without_a_quorum() {
-    let cluster = start().await;
-    let controls = Control::all(&cluster);
+async fn check_steering_without_a_quorum(cluster: &Cluster) {
+    let controls = Control::all(cluster);
     wait_for_leader(&controls).await;
     let (alone, others) = controls.split_first().unwrap();
     let steer = "/v1/steer?from=fra";
@@ -91,7 +90,7 @@ async fn visitors_are_steered_without_a_quorum() {
         (chosen["edge"]["name"] == "fra-1").then_some(())
     };
     eventually("the replica knows the edge", WAIT_TIMEOUT, chooses_the_edge).await;
-    let _frozen: Vec<_> = others.iter().map(|one| freeze_replica(&cluster, one)).collect();
+    let _frozen: Vec<_> = others.iter().map(|one| freeze_replica(cluster, one)).collect();
 
     // Consistent reads and writes are still refused.
     let requests = [

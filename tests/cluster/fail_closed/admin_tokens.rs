@@ -1,5 +1,5 @@
 //! With default settings, a local process without a token can neither read nor change a node, and
-//! the commands of the node's account still can.
+//! the commands of the node's account still can. Nor can a web page in a local browser use a listener.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -42,8 +42,15 @@ async fn list_open_routes(role: &str, node: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_local_cdn_shows_only_health_metrics_and_topology_without_a_token() {
+async fn a_local_cdn_needs_a_token_and_refuses_foreign_pages() {
     let cluster = Cluster::start(&[]).await;
+    check_open_routes(&cluster).await;
+    check_loopback_listeners(&cluster).await;
+    check_wrong_tokens(&cluster).await;
+}
+
+/// Only health, metrics and the topology need no token.
+async fn check_open_routes(cluster: &Cluster) {
     let file = cluster.file();
     let health = ["GET /healthz", "GET /metrics", "GET /readyz"];
     let open = list_open_routes("edge", file.edges[0].admin()).await;
@@ -67,6 +74,66 @@ async fn a_local_cdn_shows_only_health_metrics_and_topology_without_a_token() {
     {
         cluster.run_ok(command).await;
     }
+}
+
+async fn check_loopback_listeners(cluster: &Cluster) {
+    let file = cluster.file();
+    let (edge, origin, net) = (&file.edges[0], &file.origins[0], file.net.as_deref().unwrap());
+    let delay = r#"{"action":"delay","a":"fra","b":"origin","delay":"1s"}"#;
+    let changes = [
+        (Method::PUT, format!("{}/v1/faults", origin.admin()), r#"{"faults":[{"status":404}]}"#),
+        (Method::POST, format!("{net}/v1/links"), delay),
+    ];
+    for (method, url, body) in changes {
+        assert_eq!(
+            Client::request(method, &url, &[ANONYMOUS], body.into()).await.status,
+            401,
+            "{url}"
+        );
+    }
+    let replica = &file.controls[0].url;
+    let reads = [
+        format!("{}/v1/faults", origin.admin()),
+        format!("{replica}/v1/edges"),
+        format!("{replica}/metrics"),
+        format!("{}/metrics", edge.admin()),
+    ];
+    for url in reads {
+        let (browser, program) = (("user-agent", "Mozilla/5.0"), ("user-agent", "Prometheus/3.0"));
+        let rows = [
+            ("127.0.0.1", browser, 200),
+            ("localhost", browser, 200),
+            ("[::1]", browser, 200),
+            ("alias.example", program, 200),
+            ("evil.example", browser, 403),
+        ];
+        for (host, agent, want) in rows {
+            let reply = Client::get_with(&url, &[("host", host), agent]).await;
+            assert_eq!(reply.status, want, "{host} {url}: {reply:?}");
+        }
+    }
+    let reply = Client::get(&format!("{}/", edge.url)).await;
+    assert_eq!(reply.status, 200, "nothing has changed");
+}
+
+async fn check_wrong_tokens(cluster: &Cluster) {
+    let control = cluster.file().controls.first().unwrap().url.clone();
+    let intent = format!("{control}/v1/regions/fra/intent");
+    let drain = "{\"state\":\"drained\"}";
+    for token in [None, Some("not-the-token-of-this-cluster"), Some("")] {
+        let reply = Client::put_json(&intent, drain, token).await;
+        assert_eq!(
+            (reply.status.as_u16(), reply.problem_code().as_str()),
+            (401, "unauthorized"),
+            "{token:?}"
+        );
+        let challenge = reply.header("www-authenticate").unwrap_or_default();
+        assert!(challenge.starts_with("Bearer"), "{token:?}: {challenge}");
+    }
+    let regions = Client::get(&format!("{control}/v1/regions")).await;
+    assert!(!regions.text().contains("drained"), "{}", regions.text());
+    let reply = Client::put_json(&intent, drain, Some(&cluster.token())).await;
+    assert!(reply.status.is_success(), "{reply:?}");
 }
 
 #[tokio::test]

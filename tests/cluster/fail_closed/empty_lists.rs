@@ -1,6 +1,7 @@
 //! An edit that removes the last entry of an access rule is rejected, and the path stays closed.
 
 use std::fs;
+use std::path::Path;
 
 use meridian_control_tls::encrypted_sites::encrypt_secrets;
 use meridian_control_tls::encryption::Keyring;
@@ -11,7 +12,6 @@ use meridian_tests::process::{Process, ProcessOutput};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
-const SMALL: [&str; 4] = ["--regions", "fra", "--replicas", "1"];
 const HASH: &str = "$2y$05$abcdefghijklmnopqrstuuVWu8RjbNovPZWAMRdd7iqaaG0mI53Uu";
 const RULES: &str = "
 [[rule]]
@@ -56,12 +56,17 @@ async fn read_status(cluster: &Cluster, host: &str, path: &str) -> u16 {
 }
 
 #[tokio::test]
-async fn config_put_rejects_a_list_that_lost_its_last_entry() {
+async fn empty_lists_are_restored_from_earlier_releases_and_rejected_in_edits() {
     let (origin, folder) = (start_origin().await, tempfile::tempdir().unwrap());
     let file = folder.path().join("site.toml");
     let text = format!("origin = 'ORIGIN'{RULES}");
     fs::write(&file, text.replace("ORIGIN", &origin.url()).replace("HASH", HASH)).unwrap();
-    let cluster = Cluster::start(&[&[file.to_str().unwrap()], &SMALL[..]].concat()).await;
+    let cluster = Cluster::start(&[file.to_str().unwrap()]).await;
+    check_long_forms(&cluster, &origin).await;
+    check_emptied_lists(&cluster, &file).await;
+}
+
+async fn check_emptied_lists(cluster: &Cluster, file: &Path) {
     let edits = [
         ("/0/basic_auth/users", json!({}), "has no users"),
         ("/1/signed/keys", json!([]), "must have a key"),
@@ -78,27 +83,25 @@ async fn config_put_rejects_a_list_that_lost_its_last_entry() {
         for (list, empty, want) in &edits {
             let mut site = shown.clone();
             *site["rule"].pointer_mut(list).unwrap() = empty.clone();
-            let ended = put_site(&cluster, &site).await;
+            let ended = put_site(cluster, &site).await;
             assert!(
                 !ended.status.success() && ended.stderr.contains(want),
                 "{source}, {list}: {ended:?}"
             );
         }
-        let ended = put_site(&cluster, &shown).await;
+        let ended = put_site(cluster, &shown).await;
         assert!(ended.status.success(), "{source}: {ended:?}");
         for (number, want) in [401, 403, 403, 403, 401, 403].into_iter().enumerate() {
-            assert_eq!(read_status(&cluster, "a", &format!("/{number}/a")).await, want, "{number}");
+            assert_eq!(read_status(cluster, "a", &format!("/{number}/a")).await, want, "{number}");
         }
-        assert_eq!(read_status(&cluster, "a", "/0/open").await, 200);
+        assert_eq!(read_status(cluster, "a", "/0/open").await, 200);
     }
     // Confirmed only if the edge shows the site as the command has written it.
     cluster.run_ok(&["site", "put", "default", file.to_str().unwrap()]).await;
 }
 
-#[tokio::test]
-async fn long_forms_of_earlier_releases_are_restored_and_can_be_edited() {
-    let origin = start_origin().await;
-    let cluster = Cluster::start(&SMALL).await;
+/// The long forms of earlier releases are restored, and can be edited.
+async fn check_long_forms(cluster: &Cluster, origin: &ScriptedOrigin) {
     let long_when = |path: &str| {
         json!({"path": [path], "host": [], "method": [], "header": [], "query": [], "status": [],
             "response_header": []})
@@ -123,10 +126,10 @@ async fn long_forms_of_earlier_releases_are_restored_and_can_be_edited() {
     fs::write(&file, backup.to_string()).unwrap();
     cluster.run_ok(&["restore", file.to_str().unwrap()]).await;
     eventually("the edge has the site", WAIT_TIMEOUT, async || {
-        (read_status(&cluster, "old.example", "/staff/pay").await == 401).then_some(())
+        (read_status(cluster, "old.example", "/staff/pay").await == 401).then_some(())
     })
     .await;
-    assert_eq!(read_status(&cluster, "old.example", "/staff/open").await, 200);
+    assert_eq!(read_status(cluster, "old.example", "/staff/open").await, 200);
     let again = cluster.run_ok(&["restore", file.to_str().unwrap()]).await;
     assert!(again.contains("already"), "{again}");
 

@@ -13,6 +13,7 @@ use crate::fail_closed::{edit_node, reconfigure};
 
 const OLD: &str = "old-0123456789abcdef";
 const NEW: &str = "new-0123456789abcdef";
+const NEWEST: &str = "newest-0123456789abcdef";
 
 /// A cluster in which the replica checks the token in the file `accepted`, and the edge sends that in `sent`. Only a
 /// refusal can make the edge revalidate.
@@ -54,9 +55,9 @@ async fn reload(cluster: &Cluster, node: &str) -> ProcessOutput {
         .await
 }
 
-/// Makes the replica accept only the new token, and forget the edge, which then has to register again.
-async fn rotate_at_replica(cluster: &Cluster) {
-    fs::write(cluster.home().join("accepted"), NEW).unwrap();
+/// Makes the replica accept only `token`, and forget the edge, which then has to register again.
+async fn rotate_at_replica(cluster: &Cluster, token: &str) {
+    fs::write(cluster.home().join("accepted"), token).unwrap();
     let reloaded = reload(cluster, "control-1").await;
     assert!(reloaded.status.success(), "{reloaded:?}");
     let removed =
@@ -65,33 +66,37 @@ async fn rotate_at_replica(cluster: &Cluster) {
 }
 
 #[tokio::test]
-async fn a_reload_takes_the_new_control_token() {
+async fn a_refused_edge_is_reported_and_a_reload_takes_a_new_token() {
     let cluster = start().await;
+    check_refusal(&cluster).await;
+    check_reload_of_the_token(&cluster).await;
+}
+
+async fn check_reload_of_the_token(cluster: &Cluster) {
     let admin = cluster.edge("fra").admin().to_owned();
     let before = metric(&admin, "edge_registrations_total").await;
     fs::write(cluster.home().join("sent"), "two\nlines").unwrap();
-    let broken = reload(&cluster, "fra-1").await;
+    let broken = reload(cluster, "fra-1").await;
     assert!(!broken.status.success() && broken.stderr.contains("sent"), "{broken:?}");
 
     let file = cluster.home().join("renamed");
-    fs::write(&file, NEW).unwrap();
-    edit_node(&cluster, "fra-1", |edge| {
+    fs::write(&file, NEWEST).unwrap();
+    edit_node(cluster, "fra-1", |edge| {
         edge["control"]["token_file"] = file.to_str().unwrap().into()
     });
-    let reloaded = reload(&cluster, "fra-1").await;
+    let reloaded = reload(cluster, "fra-1").await;
     assert!(reloaded.status.success() && !reloaded.stdout.contains("restart"), "{reloaded:?}");
-    rotate_at_replica(&cluster).await;
+    rotate_at_replica(cluster, NEWEST).await;
     eventually("the edge registers again", WAIT_TIMEOUT, async || {
         (metric(&admin, "edge_registrations_total").await > before).then_some(())
     })
     .await;
 }
 
-#[tokio::test]
-async fn a_refused_edge_applies_control_loss_and_is_reported_until_it_has_a_valid_token() {
-    let cluster = start().await;
+/// A refused edge acts as without a control plane, and is reported until it has a valid token.
+async fn check_refusal(cluster: &Cluster) {
     let edge = cluster.edge("fra");
-    rotate_at_replica(&cluster).await;
+    rotate_at_replica(cluster, NEW).await;
     let unready = eventually("the edge is not ready", WAIT_TIMEOUT, async || {
         Some(Client::get(&format!("{}/readyz", edge.admin())).await).filter(|it| it.status == 503)
     })
@@ -101,7 +106,7 @@ async fn a_refused_edge_applies_control_loss_and_is_reported_until_it_has_a_vali
     let page = Client::get(&format!("{}/styles.css", edge.url)).await;
     assert!(!page.cache_status().contains("; hit"), "{page:?}");
 
-    let control = Control::for_cluster(&cluster);
+    let control = Control::for_cluster(cluster);
     let status = cluster.run_ok(&["status", "--control", control.url()]).await;
     assert!(status.contains("the control plane refuses fra-1"), "{status}");
     let said = cluster.run_ok(&["purge", "--all", "--timeout", "30s"]).await;
@@ -113,7 +118,7 @@ async fn a_refused_edge_applies_control_loss_and_is_reported_until_it_has_a_vali
     assert!(!waited.status.success() && waited.stderr.contains("reached no edge"), "{waited:?}");
 
     fs::write(cluster.home().join("sent"), NEW).unwrap();
-    wait_for_hit(&cluster).await;
+    wait_for_hit(cluster).await;
     assert!(edge.is_healthy().await);
     assert!(!cluster.run_ok(&["status"]).await.contains("refuses"));
 }

@@ -120,10 +120,26 @@ async fn assert_purges_are_confined(node: &str, line: &str, edge: &str) {
 }
 
 #[tokio::test]
-async fn every_route_refuses_a_token_of_another_site() {
+async fn a_site_token_acts_only_on_its_site_and_not_on_its_routing() {
     let origin = start_origin().await;
     let cluster = start(&origin, "cp").await;
-    let (control, edge) = (Control::for_cluster(&cluster), cluster.edge("fra"));
+    check_routes(&cluster).await;
+    check_rules_and_routing(&cluster, &origin, "cp").await;
+    check_bucket(&cluster, &origin).await;
+    check_host_at_a_shared_server(&cluster, &origin).await;
+    check_file_of_a_job(&cluster).await;
+    check_routes_without_the_limit(&cluster).await;
+    check_invalid_tokens(&cluster).await;
+}
+
+#[tokio::test]
+async fn a_site_token_changes_rules_but_not_routing_at_an_ap_replica() {
+    let origin = start_origin().await;
+    check_rules_and_routing(&start(&origin, "ap").await, &origin, "ap").await;
+}
+
+async fn check_routes(cluster: &Cluster) {
+    let (control, edge) = (Control::for_cluster(cluster), cluster.edge("fra"));
     let line = "POST /v1/purges?ack=effective&timeout=10s";
     assert_purges_are_confined(control.url(), line, &edge.url).await;
     let purge = control.purge(&json!({"host": BLOG_HOST}), "").await;
@@ -141,12 +157,19 @@ async fn every_route_refuses_a_token_of_another_site() {
     let console = cluster.file().console.unwrap().url;
     let open = walk("console", &console, SHOP).await;
     assert!(open.iter().all(|route| route.starts_with("GET ")), "{open:?}");
+}
 
+/// The broken variant. It changes and removes whatever it can.
+async fn check_routes_without_the_limit(cluster: &Cluster) {
+    let (control, edge) = (Control::for_cluster(cluster), cluster.edge("fra"));
     for (role, node) in [("edge", edge.admin()), ("control", control.url())] {
-        assert!(walk(role, node, UNLIMITED).await.contains(&"POST /v1/purges".to_owned()));
+        let open = list_open_routes(role, node, UNLIMITED, "none").await;
+        assert!(open.contains(&"POST /v1/purges".to_owned()));
     }
+}
 
-    // Other roles and scopes have no operation for one site, and so no such token.
+/// Other roles and scopes have no operation for one site, and so no such token.
+async fn check_invalid_tokens(cluster: &Cluster) {
     for (node, scope, sites, want) in [
         ("front", "purge", &["shop"][..], "works only at control replicas and edges"),
         ("origin-1", "purge", &["shop"], "works only at control replicas and edges"),
@@ -154,7 +177,7 @@ async fn every_route_refuses_a_token_of_another_site() {
         ("control-1", "purge", &[], "must name at least one site"),
     ] {
         let token = json!([{"name": "a", "scopes": [scope], "sites": sites, "file": "a"}]);
-        edit_node(&cluster, node, |file| {
+        edit_node(cluster, node, |file| {
             file.insert("token".to_owned(), toml::Value::try_from(token).unwrap());
         });
         let file = cluster.dir().join(format!("nodes/{node}.toml"));
@@ -163,72 +186,61 @@ async fn every_route_refuses_a_token_of_another_site() {
     }
 }
 
-#[tokio::test]
-async fn a_site_token_changes_rules_but_not_routing() {
-    for mode in ["cp", "ap"] {
-        let origin = start_origin().await;
-        let cluster = start(&origin, mode).await;
-        let (file, control) = (cluster.home().join("shop.toml"), Control::for_cluster(&cluster));
-        let site = run_as_shop(&cluster, &["site", "get", "shop"]).await.stdout;
-        fs::write(&file, format!("default_ttl = \"1m\"\n{site}")).unwrap();
-        for words in [
-            &["site", "put", "shop", file.to_str().unwrap(), "--purge"][..],
-            &["site", "list"],
-            &["site", "diff", "shop"],
-            &["site", "rollback", "shop"],
-            &["purge", "--all", "--wait", "effective", "--idempotency-key", "deploy-1"],
-        ] {
-            let ended = run_as_shop(&cluster, words).await;
-            assert!(ended.status.success(), "{words:?}: {ended:?}");
-        }
-        cluster.run_ok(&["purge", "--host", BLOG_HOST, "--idempotency-key", "deploy-1"]).await;
-
-        let file = file.to_str().unwrap();
-        let start = ["site", "put", "shop", file, "--stages", "fra", "--detach"];
-        let [status, abort, promote] =
-            ["status", "abort", "promote"].map(|verb| ["site", verb, "shop"]);
-        for words in [&start[..], &status, &abort, &start, &promote] {
-            let ended = run_as_shop(&cluster, words).await;
-            assert_eq!(ended.status.success(), mode == "cp", "{words:?}: {ended:?}");
-        }
-
-        let stored =
-            send(control.url(), SHOP, "GET /v1/config/site/shop", &Value::Null).await.json();
-        let put = async |site: &Value| {
-            send(control.url(), SHOP, "PUT /v1/config/site/shop", &json!({"value": site})).await
-        };
-        let other = format!("{}/blog", origin.url());
-        for (key, value) in [
-            ("hosts", json!(["shop.example", "new.example"])),
-            ("default", json!(true)),
-            ("origins", json!([other])),
-            ("backup_origins", json!(["origin-1"])),
-            ("function", json!({"code": "0".repeat(64), "fetch_origins": [origin.url()]})),
-            ("rule", json!([{"origin": other}])),
-            ("rule", json!([{"forward_auth": {"url": "http://auth.invalid/"}}])),
-        ] {
-            let mut site = stored["value"].clone();
-            site[key] = value;
-            let reply = put(&site).await;
-            assert!(
-                reply.status == 403 && reply.text().contains("cannot change"),
-                "{key}: {reply:?}"
-            );
-        }
-        cluster.run_ok(&["config", "set", "site/shop", "hosts=[\"shop.example\"]"]).await;
-        let ended = run_as_shop(&cluster, &["site", "rollback", "shop"]).await;
-        assert!(ended.stderr.contains("cannot change hosts"), "{ended:?}");
-        assert!(!run_as_shop(&cluster, &["site", "remove", "shop"]).await.status.success());
-        cluster.run_ok(&["site", "remove", "shop"]).await;
-        assert_eq!(put(&stored["value"]).await.status, 403);
+/// The token changes rules, but not routing. Leaves the site `shop` removed.
+async fn check_rules_and_routing(cluster: &Cluster, origin: &ScriptedOrigin, mode: &str) {
+    let (file, control) = (cluster.home().join("shop.toml"), Control::for_cluster(cluster));
+    let site = run_as_shop(cluster, &["site", "get", "shop"]).await.stdout;
+    fs::write(&file, format!("default_ttl = \"1m\"\n{site}")).unwrap();
+    for words in [
+        &["site", "put", "shop", file.to_str().unwrap(), "--purge"][..],
+        &["site", "list"],
+        &["site", "diff", "shop"],
+        &["site", "rollback", "shop"],
+        &["purge", "--all", "--wait", "effective", "--idempotency-key", "deploy-1"],
+    ] {
+        let ended = run_as_shop(cluster, words).await;
+        assert!(ended.status.success(), "{words:?}: {ended:?}");
     }
+    cluster.run_ok(&["purge", "--host", BLOG_HOST, "--idempotency-key", "deploy-1"]).await;
+
+    let file = file.to_str().unwrap();
+    let start = ["site", "put", "shop", file, "--stages", "fra", "--detach"];
+    let [status, abort, promote] =
+        ["status", "abort", "promote"].map(|verb| ["site", verb, "shop"]);
+    for words in [&start[..], &status, &abort, &start, &promote] {
+        let ended = run_as_shop(cluster, words).await;
+        assert_eq!(ended.status.success(), mode == "cp", "{words:?}: {ended:?}");
+    }
+
+    let stored = send(control.url(), SHOP, "GET /v1/config/site/shop", &Value::Null).await.json();
+    let put = async |site: &Value| {
+        send(control.url(), SHOP, "PUT /v1/config/site/shop", &json!({"value": site})).await
+    };
+    let other = format!("{}/blog", origin.url());
+    for (key, value) in [
+        ("hosts", json!(["shop.example", "new.example"])),
+        ("default", json!(true)),
+        ("origins", json!([other])),
+        ("backup_origins", json!(["origin-1"])),
+        ("function", json!({"code": "0".repeat(64), "fetch_origins": [origin.url()]})),
+        ("rule", json!([{"origin": other}])),
+        ("rule", json!([{"forward_auth": {"url": "http://auth.invalid/"}}])),
+    ] {
+        let mut site = stored["value"].clone();
+        site[key] = value;
+        let reply = put(&site).await;
+        assert!(reply.status == 403 && reply.text().contains("cannot change"), "{key}: {reply:?}");
+    }
+    cluster.run_ok(&["config", "set", "site/shop", "hosts=[\"shop.example\"]"]).await;
+    let ended = run_as_shop(cluster, &["site", "rollback", "shop"]).await;
+    assert!(ended.stderr.contains("cannot change hosts"), "{ended:?}");
+    assert!(!run_as_shop(cluster, &["site", "remove", "shop"]).await.status.success());
+    cluster.run_ok(&["site", "remove", "shop"]).await;
+    assert_eq!(put(&stored["value"]).await.status, 403);
 }
 
-#[tokio::test]
-async fn a_site_token_cannot_choose_the_host_at_a_shared_server() {
-    let origin = start_origin().await;
-    let cluster = start(&origin, "cp").await;
-    let control = Control::for_cluster(&cluster);
+async fn check_host_at_a_shared_server(cluster: &Cluster, origin: &ScriptedOrigin) {
+    let control = Control::for_cluster(cluster);
     let put = async |token, site: &Value| {
         send(control.url(), token, "PUT /v1/config/site/shop", &json!({"value": site})).await
     };
@@ -252,11 +264,8 @@ async fn a_site_token_cannot_choose_the_host_at_a_shared_server() {
     }
 }
 
-#[tokio::test]
-async fn a_site_token_cannot_move_a_bucket() {
-    let origin = start_origin().await;
-    let cluster = start(&origin, "cp").await;
-    let control = Control::for_cluster(&cluster);
+async fn check_bucket(cluster: &Cluster, origin: &ScriptedOrigin) {
+    let control = Control::for_cluster(cluster);
     for (token, path, status) in [(UNLIMITED, "", 200), (SHOP, "", 200), (SHOP, "/other", 403)] {
         let s3 = json!({"endpoint": format!("{}{path}", origin.url()), "key": "ID:SECRET"});
         let site = json!({"value": {"hosts": ["shop.example"], "origin": "s3://media", "s3": s3}});
@@ -325,10 +334,7 @@ async fn a_single_edge_confines_purges_also_over_loopback() {
     assert!(open.iter().all(|route| route.starts_with("GET ")), "{open:?}");
 }
 
-#[tokio::test]
-async fn a_site_token_does_not_overwrite_the_file_of_a_job() {
-    let origin = start_origin().await;
-    let cluster = start(&origin, "cp").await;
+async fn check_file_of_a_job(cluster: &Cluster) {
     let file = cluster.home().join("shop.toml");
     let name = file.to_str().unwrap();
     let text = cluster.run_ok(&["site", "get", "shop"]).await;
@@ -336,7 +342,7 @@ async fn a_site_token_does_not_overwrite_the_file_of_a_job() {
     cluster.run_ok(&["site", "remove", "shop"]).await;
     cluster.run_ok(&["site", "put", "shop", name, "--home=config/shop.toml"]).await;
     fs::write(&file, format!("stale_max = '2d'\n{text}")).unwrap();
-    let ended = run_as_shop(&cluster, &["site", "put", "shop", name]).await;
+    let ended = run_as_shop(cluster, &["site", "put", "shop", name]).await;
     assert!(
         !ended.status.success() && ended.stderr.contains("is defined in config/shop.toml"),
         "{ended:?}"

@@ -156,9 +156,15 @@ impl Node {
 }
 
 #[tokio::test]
-async fn control_replicas_match_their_document() {
-    let cluster = Cluster::start(&["--regions", "fra", "--replicas", "3"]).await;
-    let control = Control::for_cluster(&cluster);
+async fn edges_consoles_and_replicas_match_their_documents() {
+    let cluster = Cluster::start(&["--regions", "fra,nrt", "--replicas", "3"]).await;
+    check_edge(&cluster).await;
+    check_console(&cluster).await;
+    check_replica(&cluster).await;
+}
+
+async fn check_replica(cluster: &Cluster) {
+    let control = Control::for_cluster(cluster);
     let replica = Node::of(control.bearer(), control.url(), "control").await;
     replica.check_routes(CONTROL).await;
 
@@ -204,10 +210,8 @@ async fn control_replicas_match_their_document() {
     Node { bearer, ..replica }.check(Method::GET, PEERS, "/v1/edge/syd-1/peers", None).await;
 }
 
-#[tokio::test]
-async fn edges_match_their_document() {
-    let cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
-    let control = Control::for_cluster(&cluster);
+async fn check_edge(cluster: &Cluster) {
+    let control = Control::for_cluster(cluster);
     let node = cluster.edge("fra");
     let edge = Node::of(control.bearer(), node.admin(), "edge").await;
     edge.check_routes(EDGE).await;
@@ -257,9 +261,7 @@ async fn edges_match_their_document() {
     assert_eq!(breaches, ["/store/bytes is missing", "/store/size is not in the schema"]);
 }
 
-#[tokio::test]
-async fn consoles_match_their_document() {
-    let cluster = Cluster::start(&["--regions", "fra,nrt", "--replicas", "1"]).await;
+async fn check_console(cluster: &Cluster) {
     let key = std::fs::read_to_string(cluster.dir().join("console-key")).unwrap();
     let (bearer, url) = (format!("Bearer {}", key.trim()), cluster.file().console.unwrap().url);
     let console = Node::of(&bearer, &url, "console").await;
