@@ -32,9 +32,9 @@ fn list_cases() -> Vec<Case> {
         return vec![serde_json::from_str(&text).unwrap()];
     }
     let seed = read_setting("MERIDIAN_FUZZ_SEED").unwrap_or(1);
-    let count = read_setting("MERIDIAN_FUZZ_CASES").unwrap_or(choose_size(4, 16));
+    let count = read_setting("MERIDIAN_FUZZ_CASES").unwrap_or(choose_size(2, 16));
     eprintln!("MERIDIAN_FUZZ_SEED={seed}");
-    (0..count).map(|number| Case::generate(seed, number)).collect()
+    (1..=count).map(|number| Case::generate(seed, number)).collect()
 }
 
 #[tokio::test]

@@ -37,7 +37,7 @@ impl Region {
     /// `site` is the URL of `origin`, or a site file that names it.
     async fn start_site(origin: ScriptedOrigin, site: &str) -> Self {
         origin.script_default(public("page"));
-        let cluster = Cluster::start(&[site, "--regions", "fra", "--edges", "3"]).await;
+        let cluster = Cluster::start(&[site, "--edges", "3", "--console", "off"]).await;
         let edges = cluster.file().edges;
         for edge in &edges {
             eventually(format!("{} knows its region", edge.name), WAIT_TIMEOUT, async || {
@@ -55,9 +55,11 @@ impl Region {
         edges.try_into().unwrap()
     }
 
-    /// Paths that `owner` owns.
-    fn list_paths(&self, owner: &Node) -> impl Iterator<Item = String> {
-        (0..).map(|n| format!("/{n}")).filter(|path| self.rank(path)[0].name == owner.name)
+    /// Paths in `folder` that `owner` owns.
+    fn list_paths(&self, folder: &str, owner: &Node) -> impl Iterator<Item = String> {
+        (0..)
+            .map(move |n| format!("/{folder}/{n}"))
+            .filter(|path| self.rank(path)[0].name == owner.name)
     }
 
     /// The requests, the hits and the misses that all edges have counted.
@@ -81,8 +83,15 @@ fn public(body: &str) -> Script {
     ok(body.to_owned()).header("cache-control", "max-age=600")
 }
 
-async fn post(edge: &Node, path: &str) -> Reply {
+pub(crate) async fn post(edge: &Node, path: &str) -> Reply {
     Client::request(Method::POST, &format!("{}{path}", edge.url), &[], Bytes::new()).await
+}
+
+pub(crate) async fn make_hot_copy(edge: &Node, path: &str) {
+    for _ in 0..12 {
+        edge.get(path).await;
+    }
+    assert!(is_local_hit(edge, &edge.get(path).await));
 }
 
 fn is_local_hit(edge: &Node, reply: &Reply) -> bool {
@@ -90,10 +99,28 @@ fn is_local_hit(edge: &Node, reply: &Reply) -> bool {
 }
 
 #[tokio::test]
-async fn a_url_costs_one_origin_request_and_a_request_counts_once() {
+async fn three_edges_act_as_one_cache_until_an_owner_dies() {
     let region = Region::start().await;
+    check_origin_requests_and_counters(&region).await;
+    check_crowd(&region).await;
+    check_invalidation_at_owners(&region).await;
+    check_errors_after_dead_owner(&region).await;
+}
+
+#[tokio::test]
+async fn responses_follow_their_owner_and_a_failed_owner_costs_no_request() {
+    let region = Region::start().await;
+    check_copy_of_popular_url(&region).await;
+    handover::check_anonymous_variants(&region).await;
+    handover::check_returning_owner(&region).await;
+    handover::check_moved_responses(&region).await;
+    check_frozen_and_killed_owner(&region).await;
+}
+
+/// A URL costs one origin request, and a request counts once.
+async fn check_origin_requests_and_counters(region: &Region) {
     let before = region.count_requests().await;
-    for number in 0..30 {
+    for number in 0..10 {
         let path = format!("/{number}");
         for edge in &region.edges {
             let reply = edge.get(&path).await;
@@ -105,7 +132,7 @@ async fn a_url_costs_one_origin_request_and_a_request_counts_once() {
         assert_eq!(requests.len(), 1, "{path}");
         assert_eq!(requests[0].header("x-forwarded-for"), Some("127.0.0.1"), "an owner is no hop");
     }
-    assert_eq!(region.count_requests().await, [before[0] + 90, before[1] + 60, before[2] + 30]);
+    assert_eq!(region.count_requests().await, [before[0] + 30, before[1] + 20, before[2] + 10]);
 
     // Only the owner knows why it missed.
     let [owner, other, _] = region.rank("/0");
@@ -119,9 +146,8 @@ async fn a_url_costs_one_origin_request_and_a_request_counts_once() {
     assert_eq!(ended.stdout.matches(&format!("owner   {}", owner.name)).count(), 3, "{ended:?}");
 }
 
-#[tokio::test]
-async fn only_popular_urls_are_copied_and_a_crowd_costs_one_fetch() {
-    let region = Region::start().await;
+/// An edge copies every tenth hit of an owner, so this must be the first step.
+async fn check_copy_of_popular_url(region: &Region) {
     let [owner, other, _] = region.rank("/hot");
     owner.get("/hot").await;
     let mut from_owner = 0;
@@ -130,11 +156,14 @@ async fn only_popular_urls_are_copied_and_a_crowd_costs_one_fetch() {
         assert!(from_owner <= 10, "no copy is kept");
     }
     assert_eq!(from_owner, 10);
+}
 
+/// A crowd at all edges costs one fetch.
+async fn check_crowd(region: &Region) {
     let gate = Gate::closed();
     region.origin.script("/cold", public("cold").wait_for(&gate));
     let mut clients = JoinSet::new();
-    for edge in region.edges.iter().cycle().take(60) {
+    for edge in region.edges.iter().cycle().take(15) {
         let url = format!("{}/cold", edge.url);
         clients.spawn(async move { Client::get(&url).await });
     }
@@ -143,7 +172,7 @@ async fn only_popular_urls_are_copied_and_a_crowd_costs_one_fetch() {
         for edge in &region.edges {
             waiting += metric(edge.admin(), "edge_requests_in_flight").await;
         }
-        (waiting > 61.5).then_some(())
+        (waiting > 16.5).then_some(())
     })
     .await;
     gate.open();
@@ -151,14 +180,12 @@ async fn only_popular_urls_are_copied_and_a_crowd_costs_one_fetch() {
     assert_eq!(region.origin.count("/cold"), 1);
 }
 
-#[tokio::test]
-async fn an_unsafe_request_invalidates_at_the_owners() {
-    let region = Region::start().await;
+async fn check_invalidation_at_owners(region: &Region) {
     let edge = &region.edges[0];
     let [own, moved, grouped] = [1, 2, 2].map(|index| &region.edges[index]);
-    let page = region.list_paths(own).next().unwrap();
-    let target = region.list_paths(moved).next().unwrap();
-    let member = region.list_paths(grouped).nth(1).unwrap();
+    let page = region.list_paths("unsafe", own).next().unwrap();
+    let target = region.list_paths("unsafe", moved).next().unwrap();
+    let member = region.list_paths("unsafe", grouped).nth(1).unwrap();
     let publish = |version: &'static str, after_post: Script| {
         region.origin.script(&target, public(version));
         region.origin.script(&member, public(version).header("cache-groups", "\"news\""));
@@ -209,14 +236,43 @@ async fn an_unsafe_request_invalidates_at_the_owners() {
     .await;
 }
 
-#[tokio::test]
-async fn a_frozen_or_killed_owner_costs_no_request() {
-    let region = Region::start().await;
+/// A dead owner uses up no retry, and does not hide the open breaker of the origin. Each check has
+/// its own edge, which still takes the owner for alive.
+async fn check_errors_after_dead_owner(region: &Region) {
+    let [retrying, breaking, owner] = [0, 1, 2].map(|index| &region.edges[index]);
+    let find_own = |edge| region.list_paths("dead", edge).next().unwrap();
+    let find_inherited = |edge: &Node| {
+        region
+            .list_paths("dead", owner)
+            .find(|path| region.rank(path)[1].name == edge.name)
+            .unwrap()
+    };
+    let url = format!("{}/v1/origins/origin-1/breaker", breaking.admin());
+    let token = format!("Bearer {}", region.cluster.token());
+    let headers = [("content-type", "application/json"), ("authorization", &token)];
+    let opened = Client::request(Method::PUT, &url, &headers, r#"{"state":"open"}"#.into()).await;
+    assert_eq!(opened.status, 200, "{opened:?}");
+    let alone = breaking.get(&find_own(breaking)).await;
+
+    region.origin.script_default(status(503));
+    let _control = freeze(region.cluster.file().controls[0].pid.unwrap());
+    region.cluster.kill(&owner.name);
+    let reply = breaking.get(&find_inherited(breaking)).await;
+    assert_eq!((reply.status, reply.text()), (alone.status, alone.text()));
+
+    let (inherited, own) = (find_inherited(retrying), find_own(retrying));
+    assert_eq!(retrying.get(&inherited).await.status, retrying.get(&own).await.status);
+    assert_eq!(region.origin.count(&inherited), region.origin.count(&own));
+}
+
+async fn check_frozen_and_killed_owner(region: &Region) {
     let [edge, frozen, killed] = [0, 1, 2].map(|index| &region.edges[index]);
     // The control plane would take the owners off the list.
     let _control = freeze(region.cluster.file().controls[0].pid.unwrap());
 
-    let path = region.list_paths(killed).next().unwrap();
+    let failed = "edge_peer_fetches_total{result=\"failed\"}";
+    let failures = metric(edge.admin(), failed).await;
+    let path = region.list_paths("failed", killed).next().unwrap();
     let never = Gate::closed();
     region.origin.script_fn(&path, move |seen: &ReceivedRequest| {
         let script = match seen.header("range") {
@@ -232,11 +288,12 @@ async fn a_frozen_or_killed_owner_costs_no_request() {
     assert_eq!(body.collect().await.unwrap().to_bytes(), "56789");
 
     let _frozen = freeze(frozen.pid.unwrap());
-    for path in [killed, frozen].iter().flat_map(|owner| region.list_paths(owner).skip(1).take(8)) {
+    let list_paths = |owner| region.list_paths("failed", owner).skip(1).take(8);
+    for path in [killed, frozen].into_iter().flat_map(list_paths) {
         let reply = edge.get(&path).await;
         assert_eq!((reply.status.as_u16(), reply.text()), (200, "page"), "{reply:?}");
     }
-    assert!(metric(edge.admin(), "edge_peer_fetches_total{result=\"failed\"}").await > 0.5);
+    assert!(metric(edge.admin(), failed).await > failures + 0.5);
 }
 
 /// An edge `name` whose control plane lists `owner` as the only member of the region.

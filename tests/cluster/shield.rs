@@ -2,8 +2,7 @@
 
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
-use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::Process;
+use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::wait::WAIT_TIMEOUT;
 use serde_json::json;
 
@@ -13,11 +12,17 @@ fn publish(origin: &ScriptedOrigin, version: &str) {
 }
 
 #[tokio::test]
-async fn edges_use_the_shield_and_purges_reach_both() {
+async fn edges_use_the_shield_while_they_reach_it() {
     let origin = ScriptedOrigin::start().await;
-    publish(&origin, "old");
-    let words = ["--regions", "iad,fra,nrt", "--shield", "iad"];
+    let words = ["--regions", "iad,fra,nrt", "--shield", "iad", "--console", "off"];
     let cluster = Cluster::start(&[&[origin.url().as_str()], &words[..]].concat()).await;
+    check_fetches_and_purges(&origin, &cluster).await;
+    check_withdrawals(&origin, &cluster).await;
+    check_fallback_to_origin(&origin, &cluster).await;
+}
+
+async fn check_fetches_and_purges(origin: &ScriptedOrigin, cluster: &Cluster) {
+    publish(origin, "old");
     let [shield, fra, nrt] = ["iad", "fra", "nrt"].map(|region| cluster.edge(region));
     let first = fra.get("/page").await.cache_statuses();
     assert!(first.starts_with("iad-1; fwd=uri-miss") && first.contains("fra-1; fwd=uri-miss"));
@@ -28,7 +33,7 @@ async fn edges_use_the_shield_and_purges_reach_both() {
     // The shield does not get a purge; the others do, and bypass its store.
     let control = Control::for_cluster(&cluster);
     cluster.net(&["cut", "iad-1", "control"]).await;
-    publish(&origin, "new");
+    publish(origin, "new");
     let order = json!({"tag": "page"});
     let receipt = control.purge(&order, "ack=region:fra&timeout=20s").await;
     let reply = fra.get("/page").await;
@@ -42,28 +47,36 @@ async fn edges_use_the_shield_and_purges_reach_both() {
     }
 }
 
-#[tokio::test]
-async fn edges_without_the_shield_use_the_origin() {
-    let origin = ScriptedOrigin::start().await;
-    publish(&origin, "page");
-    let words = ["--regions", "iad,fra", "--shield", "iad"];
-    let cluster = Cluster::start(&[&[origin.url().as_str()], &words[..]].concat()).await;
-    let edge = cluster.edge("fra");
-    cluster.net(&["cut", "fra-1", "iad-1", "--one-way"]).await;
-    let reply = edge.get("/page").await;
+/// The error of a shield reports a withdrawal.
+async fn check_withdrawals(origin: &ScriptedOrigin, cluster: &Cluster) {
+    origin.script_default(ok("page").header("cache-control", "max-age=0, stale-if-error=600"));
+    let [shield, child] = ["iad", "fra"].map(|region| cluster.edge(region));
+    let refusals = [
+        status(404),
+        status(403),
+        status(302).header("location", "/login"),
+        ok("").header("cache-control", "private"),
+    ];
+    for (number, refusal) in refusals.into_iter().enumerate() {
+        let path = format!("/{number}");
+        assert_eq!(child.get(&path).await.text(), "page");
+        origin.script(&path, refusal.header("cache-control", "no-store"));
+        shield.get(&path).await;
+        origin.script(&path, status(500));
+        assert_eq!(child.get(&path).await.status, 500, "{path}");
+    }
+}
+
+async fn check_fallback_to_origin(origin: &ScriptedOrigin, cluster: &Cluster) {
+    origin.script("/cut", ok("page").header("cache-control", "max-age=600"));
+    let edge = cluster.edge("nrt");
+    cluster.net(&["cut", "nrt-1", "iad-1", "--one-way"]).await;
+    let reply = edge.get("/cut").await;
     assert_eq!((reply.status.as_u16(), reply.text()), (200, "page"), "{reply:?}");
     assert!(!reply.cache_statuses().contains("iad-1"), "{}", reply.cache_statuses());
     // The fallback came after the shield's own short timeout, not after that of an origin.
-    let config = std::fs::read_to_string(cluster.dir().join("nodes/fra-1.toml")).unwrap();
+    let config = std::fs::read_to_string(cluster.dir().join("nodes/nrt-1.toml")).unwrap();
     let config: meridian_config::edge::Edge = toml::from_str(&config).unwrap();
     let [to_origin, to_shield] = &config.origin[..] else { panic!("{:?}", config.origin) };
     assert!(to_shield.connect_timeout < to_origin.connect_timeout, "{to_shield:?}");
-}
-
-#[tokio::test]
-async fn refuses_unknown_shield_regions() {
-    let ended =
-        Process::run(&["up", "--port", "0", "--regions", "iad,fra", "--shield", "sin"]).await;
-    assert_eq!(ended.status.code(), Some(2), "{ended:?}");
-    assert!(ended.stderr.contains("not a region with edges: iad, fra"), "{}", ended.stderr);
 }

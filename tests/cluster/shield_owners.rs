@@ -1,12 +1,14 @@
 //! Owners and shields agree on who has a URL, also for the invalidation after a POST.
 
-use bytes::Bytes;
-use http::Method;
 use meridian_tests::client::{Client, metric};
 use meridian_tests::cluster::{Cluster, Node};
+use meridian_tests::control::Control;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::{Signal, freeze, send_signal};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+use serde_json::json;
+
+use crate::region_cache::{make_hot_copy, post};
 
 const PAGES: usize = 12;
 
@@ -28,8 +30,7 @@ async fn read_pages(edge: &Node) -> Vec<String> {
 
 async fn edit_pages(edge: &Node) {
     for page in 0..PAGES {
-        let url = format!("{}/{page}/edit", edge.url);
-        assert_eq!(Client::request(Method::POST, &url, &[], Bytes::new()).await.status, 303);
+        assert_eq!(post(edge, &format!("/{page}/edit")).await.status, 303);
     }
 }
 
@@ -43,35 +44,58 @@ async fn wait_for_members(edge: &Node, count: f64) {
 /// Starts two edges in each region.
 async fn start_cluster(origin: &ScriptedOrigin, arguments: &[&str]) -> Cluster {
     publish(origin, "old");
-    let cluster = Cluster::start(&[&[&origin.url(), "--edges", "2"], arguments].concat()).await;
+    let words = [&origin.url(), "--edges", "2", "--console", "off"];
+    let cluster = Cluster::start(&[&words, arguments].concat()).await;
     for edge in &cluster.file().edges {
         wait_for_members(edge, 2.0).await;
     }
     cluster
 }
 
-const TWO_SHIELDS: [&str; 4] = ["--regions", "fra,iad", "--shield", "iad"];
-
 #[tokio::test]
-async fn a_region_of_shields_fetches_each_url_once() {
+async fn a_region_of_shields_fetches_each_url_once_and_follows_posts() {
     let origin = ScriptedOrigin::start().await;
-    let cluster = start_cluster(&origin, &TWO_SHIELDS).await;
-    for edge in &cluster.file().edges {
-        assert_eq!(read_pages(edge).await, ["old"; PAGES]);
-    }
-    let fetches: Vec<_> = (0..PAGES).map(|page| origin.count(&format!("/{page}"))).collect();
-    assert_eq!(fetches, [1; PAGES]);
+    let cluster = start_cluster(&origin, &["--regions", "fra,iad", "--shield", "iad"]).await;
+    origin.script_default(ok("page").header("cache-control", "max-age=600"));
+    check_location_of_post(&origin, &cluster).await;
+    check_single_fetches(&origin, &cluster).await;
+    check_hot_copy_after_post(&origin, &cluster).await;
 }
 
-#[tokio::test]
-async fn a_post_invalidates_its_location_at_another_shield() {
-    let origin = ScriptedOrigin::start().await;
-    let cluster = start_cluster(&origin, &TWO_SHIELDS).await;
+async fn check_single_fetches(origin: &ScriptedOrigin, cluster: &Cluster) {
+    let edges = cluster.file().edges;
+    for page in 0..PAGES {
+        let path = format!("/once/{page}");
+        for edge in &edges {
+            assert_eq!(edge.get(&path).await.text(), "page");
+        }
+        assert_eq!(origin.count(&path), 1, "{path}");
+    }
+}
+
+/// A POST invalidates its `Location` at another shield.
+async fn check_location_of_post(origin: &ScriptedOrigin, cluster: &Cluster) {
     let edge = cluster.edge("fra");
     assert_eq!(read_pages(&edge).await, ["old"; PAGES]);
-    publish(&origin, "new");
+    publish(origin, "new");
     edit_pages(&edge).await;
     assert_eq!(read_pages(&edge).await, ["new"; PAGES]);
+}
+
+/// A hot copy that was made after a POST in another region replaces no error.
+async fn check_hot_copy_after_post(origin: &ScriptedOrigin, cluster: &Cluster) {
+    let edges = cluster.file().edges;
+    cluster.edge("fra").get("/page").await;
+    post(&cluster.edge("iad"), "/page").await;
+    origin.script_default(status(503));
+    for edge in edges.iter().filter(|edge| edge.name.starts_with("fra")) {
+        make_hot_copy(edge, "/page").await;
+    }
+    Control::for_cluster(cluster).purge_everywhere(&json!({"prefix": "/", "soft": true})).await;
+    for edge in &edges {
+        let reply = edge.get("/page").await;
+        assert_eq!(reply.status, 503, "{reply:?}");
+    }
 }
 
 #[tokio::test]

@@ -2,14 +2,11 @@
 
 use std::iter::repeat_with;
 
+use meridian_tests::size::choose_size;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use serde::{Deserialize, Serialize};
-
-use crate::outage_steps::pages::GROUPS;
-
-const STEPS: usize = 10;
 
 /// Max running edges of a tier.
 const MAX_EDGES: usize = 4;
@@ -33,6 +30,8 @@ pub(super) struct Setup {
     pub(super) has_full_memory: bool,
     /// The site starts in the edges' files, as under Helm, and not in the control plane.
     pub(super) has_site_in_file: bool,
+    /// The site has six groups of pages, and not four.
+    pub(super) has_many_pages: bool,
 }
 
 /// An edge: its region, and its number there from 1.
@@ -73,13 +72,17 @@ pub(super) enum Step {
     Withdraw(Id, usize),
     /// A client of this edge deletes the same pages. Their copies at other edges have expired.
     Delete(Id, usize),
-    /// Successful POSTs to more URLs than `purge.max_selectors`.
+    /// Successful POSTs that invalidate more URLs than `purge.max_selectors`.
     FloodWithPosts(Id),
     /// Requests all pages.
     Visit(Id),
 }
 
 impl Setup {
+    pub(super) fn count_groups(self) -> usize {
+        if self.has_many_pages { 6 } else { 4 }
+    }
+
     pub(super) fn find_region(self, id: Id) -> &'static str {
         match id {
             Id::Shield(number) if self.has_local_shields => Id::Edge(number).region(),
@@ -104,7 +107,8 @@ impl Id {
 }
 
 impl Case {
-    /// Four consecutive numbers have every combination of disks and shields.
+    /// Four consecutive numbers have every combination of disks and shields. The numbers 1 and 2
+    /// have each of them once.
     pub(super) fn generate(seed: u64, number: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed.rotate_left(32) ^ number);
         let setup = Setup {
@@ -115,11 +119,12 @@ impl Case {
             // Without a disk, the requests of the client would evict pages.
             has_full_memory: number & 1 == 1 && rng.random(),
             has_site_in_file: rng.random(),
+            has_many_pages: choose_size(false, true),
         };
-        let mut edges = Tier::new(Id::Edge, setup.edges);
-        let mut shields = Tier::new(Id::Shield, setup.shields);
+        let mut edges = Tier::new(Id::Edge, setup.edges, setup.count_groups());
+        let mut shields = Tier::new(Id::Shield, setup.shields, setup.count_groups());
         let mut steps = Vec::new();
-        while steps.len() < STEPS {
+        while steps.len() < choose_size(4, 10) {
             let is_answering = !steps.contains(&Step::StopOrigin);
             if rng.random_bool(0.15) {
                 steps.extend(draw_pair(&mut rng, &mut edges, is_answering));
@@ -156,12 +161,12 @@ fn draw_pair(rng: &mut StdRng, edges: &mut Tier, is_answering: bool) -> Vec<Step
 
 fn draw_other_step(rng: &mut StdRng, edges: &Tier, is_answering: bool) -> Option<Step> {
     let edge = *edges.members.choose(rng)?;
-    let group = rng.random_range(0..GROUPS);
+    let group = rng.random_range(0..edges.groups);
     match rng.random_range(0..24) {
         0..4 => is_answering.then_some(Step::StopOrigin),
         4..7 => is_answering.then_some(Step::Withdraw(edge, group)),
         7..9 => is_answering.then_some(Step::Delete(edge, group)),
-        // Rare, because it costs as much as the rest of a case.
+        // Rare, because it is the dearest step.
         9 => (is_answering && group < 2).then_some(Step::FloodWithPosts(edge)),
         10..14 => Some(Step::Purge(group)),
         14..16 => Some(Step::Restore),
@@ -178,15 +183,17 @@ fn draw_other_step(rng: &mut StdRng, edges: &Tier, is_answering: bool) -> Option
 struct Tier {
     make_id: fn(usize) -> Id,
     count: usize,
+    /// The number of groups of pages.
+    groups: usize,
     members: Vec<Id>,
     drained: Vec<Id>,
     stopped: Vec<Id>,
 }
 
 impl Tier {
-    fn new(make_id: fn(usize) -> Id, count: usize) -> Self {
+    fn new(make_id: fn(usize) -> Id, count: usize, groups: usize) -> Self {
         let members = (1..=count).map(make_id).collect();
-        Self { make_id, count, members, drained: Vec::new(), stopped: Vec::new() }
+        Self { make_id, count, groups, members, drained: Vec::new(), stopped: Vec::new() }
     }
 
     /// `None` if the drawn step is not possible. A tier always keeps a member.
@@ -205,7 +212,7 @@ impl Tier {
                 if rng.random_bool(0.7) {
                     return Some(Step::Stop(id));
                 }
-                Some(Step::StopDuringPurge(id, rng.random_range(0..GROUPS)))
+                Some(Step::StopDuringPurge(id, rng.random_range(0..self.groups)))
             }
             10..12 if has_spare => {
                 Some(Step::Drain(push_id(&mut self.drained, self.members.remove(index))))

@@ -153,11 +153,15 @@ impl Nodes {
             u32::try_from(active.count()).unwrap()
         };
         let shields = f64::from(count_active(&|id| matches!(id, Id::Shield(_))));
+        let has_had_shields = self.edges.keys().any(|id| matches!(id, Id::Shield(_)));
         for (id, _) in self.list_entrances() {
             let admin = &self.edges[&id].admin;
             let region = self.setup.find_region(id);
             let members = count_active(&|other| self.setup.find_region(other) == region);
             wait_for_members(admin, members).await;
+            if !has_had_shields {
+                continue;
+            }
             eventually(format!("{id:?} has {shields} shields"), WAIT_TIMEOUT, async || {
                 (metric(admin, "edge_shields").await == shields).then_some(())
             })

@@ -15,8 +15,6 @@ use meridian_tests::origin::{ReceivedRequest, Script, ScriptedOrigin, ok, status
 
 pub(super) const HOST: &str = "site.example";
 
-/// A group has one page of each kind.
-pub(super) const GROUPS: usize = 6;
 const BUSY_GROUPS: usize = 2;
 
 /// The min size for two slices.
@@ -116,11 +114,12 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    pub(super) fn publish(origin: &ScriptedOrigin) -> Self {
+    /// Each of the `groups` has one page of each kind.
+    pub(super) fn publish(origin: &ScriptedOrigin, groups: usize) -> Self {
         use Kind::{Fresh, NoCache, Plain, RequestRule, ResponseRule, Sliced, Stale, Vary};
 
         let mut all = Vec::new();
-        for group in 0..GROUPS {
+        for group in 0..groups {
             for kind in [Fresh, Stale, Plain, NoCache, Vary, Sliced, RequestRule, ResponseRule] {
                 let path = format!("/{kind:?}/{group}");
                 origin.script_fn(&path, move |request| {

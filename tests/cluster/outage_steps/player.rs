@@ -11,7 +11,7 @@ use meridian_tests::client::Client;
 use meridian_tests::control::Control;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
 use meridian_tests::process::wait_for_exits;
-use meridian_tests::wait::{WAIT_TIMEOUT, eventually, pause};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, pause, scaled};
 use serde_json::json;
 
 use crate::outage_steps::case::{Case, Id, Setup, Step};
@@ -72,11 +72,17 @@ pub(super) struct Player {
 
 impl Player {
     pub(super) async fn new(setup: Setup) -> Self {
+        Self::with_pages(setup, |_| true).await
+    }
+
+    /// The site has only the selected pages.
+    pub(super) async fn with_pages(setup: Setup, select: impl Fn(&Page) -> bool) -> Self {
         let origin = ScriptedOrigin::start().await;
-        origin.script_default(status(204)); // for POSTs
+        let mut pages = Pages::publish(&origin, setup.count_groups());
+        pages.all.retain(select);
         Self {
             nodes: Nodes::start(setup, &origin).await,
-            pages: Rc::new(Pages::publish(&origin)),
+            pages: Rc::new(pages),
             origin: Some(origin),
             rules: RULES.to_owned(),
         }
@@ -133,7 +139,7 @@ impl Player {
             let requests = busy.cycle().zip(entrances.iter().cycle());
             for (page, (id, url)) in requests.take_while(|_| !is_done.get()) {
                 pages.check_page(page, &id.name(), url).await;
-                pause(THINK_TIME).await;
+                pause(scaled(THINK_TIME)).await;
             }
         };
         tokio::join!(client, async {
@@ -176,7 +182,9 @@ impl Player {
             }
             Step::Withdraw(id, group) => self.withdraw_group(id, group).await,
             Step::Delete(id, group) => self.delete_group(id, group).await,
-            Step::FloodWithPosts(id) => send_posts(&self.nodes.edges[&id].url).await,
+            Step::FloodWithPosts(id) => {
+                send_posts(self.origin.as_ref().unwrap(), &self.nodes.edges[&id].url).await;
+            }
             Step::Visit(id) => self.visit_edge(id, |_| true).await,
         }
         self.nodes.wait_for_membership().await;
@@ -269,10 +277,14 @@ async fn purge_group(control: &Control, pages: &Pages, group: usize) {
     members().for_each(|page| page.state.set(State::Purged));
 }
 
-async fn send_posts(edge: &str) {
+/// Each POST invalidates three URLs.
+async fn send_posts(origin: &ScriptedOrigin, edge: &str) {
     let mut client = Client::http1(edge).await.unwrap();
-    for number in 0..MAX_SELECTORS + 10 {
-        let request = Request::post(format!("/comments/{number}")).header("host", HOST);
+    for number in 0..MAX_SELECTORS / 3 + 10 {
+        let path = format!("/comments/{number}");
+        let script = status(204).header("location", &format!("{path}/thanks"));
+        origin.script(&path, script.header("content-location", &format!("{path}/text")));
+        let request = Request::post(path).header("host", HOST);
         let reply = client.send(request.body(Bytes::new()).unwrap()).await.unwrap();
         assert_eq!(reply.status, 204, "{reply:?}");
     }

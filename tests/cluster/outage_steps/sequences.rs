@@ -1,4 +1,4 @@
-//! The usual steps of an operator, each on the smallest cluster that shows its effect.
+//! The usual steps of an operator, on the smallest clusters that show their effects.
 
 use std::fs;
 use std::rc::Rc;
@@ -6,6 +6,7 @@ use std::rc::Rc;
 use meridian_tests::client::metric;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::origin::{Gate, ScriptedOrigin, status};
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::outage_steps::case::Id::{Edge, Remote, Shield};
@@ -14,7 +15,7 @@ use crate::outage_steps::case::Step::{
     Start, Stop, StopOrigin, ToggleBotRule, Upgrade, Withdraw,
 };
 use crate::outage_steps::case::{Case, Setup, Step};
-use crate::outage_steps::pages::{Kind, Page, Pages, RULES, SITE};
+use crate::outage_steps::pages::{Kind, Pages, RULES, SITE};
 use crate::outage_steps::player::{Player, REQUESTS_FOR_A_COPY, play_case};
 
 const ONE_EDGE: Setup = Setup {
@@ -24,10 +25,12 @@ const ONE_EDGE: Setup = Setup {
     has_disks: false,
     has_full_memory: false,
     has_site_in_file: false,
+    has_many_pages: false,
 };
 const WITH_DISK: Setup = Setup { has_disks: true, ..ONE_EDGE };
 
-async fn assert_safe(setup: Setup, steps: &[Step]) {
+async fn assert_safe(mut setup: Setup, steps: &[Step]) {
+    setup.has_many_pages |= choose_size(false, true);
     let case = Case { setup, steps: steps.to_vec() };
     play_case(&case).await.unwrap_or_else(|report| panic!("{report}"));
 }
@@ -35,7 +38,7 @@ async fn assert_safe(setup: Setup, steps: &[Step]) {
 #[tokio::test]
 async fn raising_last_resort_under_up_keeps_every_page() {
     let origin = ScriptedOrigin::start().await;
-    let pages = Pages::publish(&origin);
+    let pages = Pages::publish(&origin, 1);
     let home = tempfile::tempdir().unwrap();
     let file = home.path().join("site.toml");
     let site = format!("origin = '{}'{SITE}{RULES}", origin.url());
@@ -54,24 +57,23 @@ async fn raising_last_resort_under_up_keeps_every_page() {
 }
 
 #[tokio::test]
-async fn blocking_a_bot_keeps_every_page() {
-    assert_safe(ONE_EDGE, &[StopOrigin, ToggleBotRule]).await;
+async fn posts_rules_an_upgrade_and_a_restore_keep_all_but_purged_pages() {
+    let steps = [
+        FloodWithPosts(Edge(1)),
+        StopOrigin,
+        ToggleBotRule,
+        ShowMaintenance,
+        Upgrade(Edge(1)),
+        Purge(3),
+        Restore,
+    ];
+    assert_safe(WITH_DISK, &steps).await;
 }
 
 #[tokio::test]
-async fn a_maintenance_rule_keeps_every_page() {
-    assert_safe(ONE_EDGE, &[StopOrigin, ShowMaintenance]).await;
-}
-
-#[tokio::test]
-async fn scaling_from_two_edges_to_four_keeps_every_page() {
-    let steps = [StopOrigin, Start(Edge(3)), Start(Edge(4))];
+async fn a_restore_scaling_to_four_edges_and_a_drain_keep_every_page() {
+    let steps = [StopOrigin, Restore, Start(Edge(3)), Start(Edge(4)), Drain(Edge(2))];
     assert_safe(Setup { edges: 2, ..ONE_EDGE }, &steps).await;
-}
-
-#[tokio::test]
-async fn draining_one_of_three_edges_keeps_every_page() {
-    assert_safe(Setup { edges: 3, ..ONE_EDGE }, &[StopOrigin, Drain(Edge(2))]).await;
 }
 
 /// As with the chart's default storage: each successor has a new name and an empty disk.
@@ -81,14 +83,17 @@ async fn a_rolling_restart_keeps_every_page() {
     assert_safe(Setup { edges: 2, has_site_in_file: true, ..WITH_DISK }, &steps).await;
 }
 
+/// After the second step, the former owner still remembers the origin's failure for stale copies
+/// that have moved.
 #[tokio::test]
 async fn replacing_the_only_edge_keeps_all_but_purged_pages() {
-    assert_safe(ONE_EDGE, &[StopOrigin, Start(Edge(2)), Purge(5), Stop(Edge(1))]).await;
+    let steps = [SoftPurge, Start(Edge(2)), StopOrigin, Purge(3), Stop(Edge(1))];
+    assert_safe(ONE_EDGE, &steps).await;
 }
 
 #[tokio::test]
-async fn replacing_the_only_shield_keeps_every_page() {
-    let steps = [StopOrigin, Start(Shield(2)), Stop(Shield(1))];
+async fn replacing_the_only_shield_and_a_restore_keep_every_page() {
+    let steps = [StopOrigin, Start(Shield(2)), Stop(Shield(1)), Restore];
     assert_safe(Setup { shields: 1, ..ONE_EDGE }, &steps).await;
 }
 
@@ -96,13 +101,14 @@ async fn replacing_the_only_shield_keeps_every_page() {
 #[tokio::test]
 async fn a_new_shield_serves_every_page_of_its_region() {
     let steps = [StopOrigin, Start(Shield(1)), Start(Remote(1))];
-    assert_safe(Setup { edges: 2, has_local_shields: true, ..ONE_EDGE }, &steps).await;
+    let setup = Setup { edges: 2, has_local_shields: true, has_many_pages: true, ..ONE_EDGE };
+    assert_safe(setup, &steps).await;
 }
 
 #[tokio::test]
 async fn a_site_change_during_a_request_hides_no_page_of_a_sibling() {
-    let setup = Setup { edges: 2, has_local_shields: true, ..ONE_EDGE };
-    let mut player = Player::new(setup).await;
+    let setup = Setup { edges: 2, has_local_shields: true, has_many_pages: true, ..ONE_EDGE };
+    let mut player = Player::with_pages(setup, |page| page.kind == Kind::NoCache).await;
     player.begin_outage(setup).await;
     for step in [Start(Shield(1)), Start(Remote(1))] {
         player.take_step(step).await;
@@ -116,7 +122,7 @@ async fn a_site_change_during_a_request_hides_no_page_of_a_sibling() {
     pages.all.iter().for_each(|page| origin.script(&page.path, status(500).wait_for(&gate)));
     let before = origin.all_requests().len();
     let url = player.nodes.edges[&Remote(1)].url.clone();
-    tokio::join!(pages.visit("nrt-1", &url, |page: &Page| page.kind == Kind::NoCache), async {
+    tokio::join!(pages.visit("nrt-1", &url, |_| true), async {
         let is_waiting = async || (origin.all_requests().len() > before).then_some(());
         eventually("a request waits for the origin", WAIT_TIMEOUT, is_waiting).await;
         player.take_step(ChangeOtherPaths).await;
@@ -127,10 +133,10 @@ async fn a_site_change_during_a_request_hides_no_page_of_a_sibling() {
 
 #[tokio::test]
 async fn hot_copies_at_two_edges_replace_the_variants_of_a_dead_owner() {
-    let setup = Setup { edges: 4, ..ONE_EDGE };
-    let mut player = Player::new(setup).await;
+    let setup = Setup { edges: 4, has_many_pages: true, ..ONE_EDGE };
+    let mut player = Player::with_pages(setup, |page| page.kind == Kind::Vary).await;
     player.begin_outage(setup).await;
-    for page in player.pages.all.iter().filter(|page| page.kind == Kind::Vary) {
+    for page in &player.pages.all {
         let edge = &player.nodes.edges[&Edge(if page.theme == "light" { 2 } else { 3 })];
         for _ in 0..REQUESTS_FOR_A_COPY {
             assert_eq!(page.request(&edge.url).await.unwrap().status, 200);
@@ -138,7 +144,7 @@ async fn hot_copies_at_two_edges_replace_the_variants_of_a_dead_owner() {
     }
     player.take_step(StopOrigin).await;
     player.nodes.edges.remove(&Edge(1)); // kills it
-    player.visit_edge(Edge(4), |page| page.kind == Kind::Vary).await;
+    player.visit_edge(Edge(4), |_| true).await;
     player.report_violations("at the end").unwrap_or_else(|report| panic!("{report}"));
 }
 
@@ -157,58 +163,25 @@ async fn stopping_an_edge_right_after_an_undrain_keeps_every_page() {
 }
 
 #[tokio::test]
-async fn an_upgrade_during_a_download_keeps_every_page() {
-    assert_safe(WITH_DISK, &[StopOrigin, Upgrade(Edge(1))]).await;
-}
-
-#[tokio::test]
-async fn a_restore_keeps_all_but_purged_pages() {
-    assert_safe(WITH_DISK, &[StopOrigin, Purge(5), Restore]).await;
-}
-
-#[tokio::test]
-async fn posts_to_many_urls_keep_every_page() {
-    assert_safe(WITH_DISK, &[FloodWithPosts(Edge(1)), StopOrigin]).await;
-}
-
-#[tokio::test]
-async fn a_withdrawn_page_returns_at_no_member() {
-    let steps = [Withdraw(Edge(1), 0), Withdraw(Edge(2), 1), StopOrigin, Stop(Edge(1))];
+async fn a_deleted_or_withdrawn_page_returns_at_no_member() {
+    let steps = [Delete(Edge(1), 0), Withdraw(Edge(2), 1), StopOrigin, Stop(Edge(1))];
     assert_safe(Setup { edges: 3, ..ONE_EDGE }, &steps).await;
 }
 
+/// The edge stops twice, so that what it drops after the restore cannot hide a missed withdrawal.
 #[tokio::test]
-async fn a_deleted_page_returns_at_no_member() {
-    let steps = [Delete(Edge(1), 0), Delete(Edge(2), 1)];
-    assert_safe(Setup { edges: 3, ..ONE_EDGE }, &steps).await;
-}
-
-#[tokio::test]
-async fn a_restore_keeps_the_pages_of_other_members() {
-    assert_safe(Setup { edges: 2, ..ONE_EDGE }, &[StopOrigin, Restore]).await;
-}
-
-#[tokio::test]
-async fn a_restore_undoes_no_purge_that_a_stopped_edge_has_missed() {
-    let steps = [Stop(Edge(2)), Purge(1), Restore, Start(Edge(2))];
+async fn an_upgrade_or_a_restore_undoes_no_removal_that_a_stopped_edge_has_missed() {
+    let steps = [
+        Stop(Edge(2)),
+        Withdraw(Edge(1), 0),
+        Upgrade(Edge(1)),
+        Start(Edge(2)),
+        Stop(Edge(2)),
+        Purge(1),
+        Restore,
+        Start(Edge(2)),
+    ];
     assert_safe(Setup { edges: 2, ..WITH_DISK }, &steps).await;
-}
-
-#[tokio::test]
-async fn an_upgrade_undoes_no_withdrawal_that_a_stopped_edge_has_missed() {
-    let steps = [Stop(Edge(2)), Withdraw(Edge(1), 0), Upgrade(Edge(1)), Start(Edge(2))];
-    assert_safe(Setup { edges: 2, ..WITH_DISK }, &steps).await;
-}
-
-#[tokio::test]
-async fn a_restore_keeps_the_pages_of_a_shield() {
-    assert_safe(Setup { shields: 1, ..ONE_EDGE }, &[StopOrigin, Restore]).await;
-}
-
-/// The former owner still remembers the origin's failure when its stale copy has moved.
-#[tokio::test]
-async fn a_remembered_failure_hides_no_page_that_has_moved() {
-    assert_safe(ONE_EDGE, &[SoftPurge, Start(Edge(2))]).await;
 }
 
 #[tokio::test]

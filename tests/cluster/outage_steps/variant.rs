@@ -34,7 +34,7 @@ async fn relay_with_other_tags(edge: TcpStream, replica: SocketAddr) -> io::Resu
 #[tokio::test]
 async fn catches_a_handover_that_ignores_purges() {
     let setup = Setup { edges: 1, ..Setup::default() };
-    let mut player = Player::new(setup).await;
+    let mut player = Player::with_pages(setup, |page| page.group == 3).await;
     let replica = player.nodes.replica_address;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     player.nodes.replica_address = listener.local_addr().unwrap();
@@ -49,7 +49,7 @@ async fn catches_a_handover_that_ignores_purges() {
     player.nodes.replica_address = replica;
 
     // No client comes before the broken edge has exited, so only the handover can move a page.
-    for step in [Step::Purge(5), Step::Start(Id::Edge(2)), Step::Stop(Id::Edge(1))] {
+    for step in [Step::Purge(3), Step::Start(Id::Edge(2)), Step::Stop(Id::Edge(1))] {
         player.take_step(step).await;
     }
     player.visit_edges(|page| !page.is_available()).await;

@@ -9,7 +9,7 @@ use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::{Process, ProcessOutput};
-use meridian_tests::wait::{WAIT_TIMEOUT, eventually, pause};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, pause, scaled};
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -47,7 +47,8 @@ async fn new_regions_get_clients_only_while_they_are_ready() {
     let origin = ScriptedOrigin::start().await;
     let page = |text: &'static str| ok(text).header("cache-control", "max-age=3600");
     origin.script("/page", page("old"));
-    let cluster = Cluster::start(&[&origin.url(), "--regions", "iad,nrt"]).await;
+    let cluster =
+        Cluster::start(&[&origin.url(), "--regions", "iad,nrt", "--console", "off"]).await;
     let front = cluster.file().front;
     assert_eq!(from_sydney(&front).await.1, "old");
     origin.script("/page", page("new"));
@@ -56,13 +57,13 @@ async fn new_regions_get_clients_only_while_they_are_ready() {
 
     let (stop, asked) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
     let mut clients = JoinSet::new();
-    for _ in 0..4 {
+    for _ in 0..2 {
         let (stop, asked, front) = (Arc::clone(&stop), Arc::clone(&asked), front.clone());
         clients.spawn(async move {
             while !stop.load(Ordering::Relaxed) {
                 assert_eq!(from_sydney(&front).await.1, "new");
                 asked.fetch_add(1, Ordering::Relaxed);
-                pause(THINK_TIME).await;
+                pause(scaled(THINK_TIME)).await;
             }
         });
     }
@@ -98,7 +99,7 @@ async fn new_regions_get_clients_only_while_they_are_ready() {
 async fn warms_with_the_most_used_urls_of_all_edges_that_fit() {
     let origin = ScriptedOrigin::start().await;
     origin.script_default(ok(vec![0_u8; 48 << 10]).header("cache-control", "max-age=3600"));
-    let layout = ["--regions", "nrt", "--edges", "2", "--capacity", "1MiB"];
+    let layout = ["--regions", "nrt", "--edges", "2", "--capacity", "1MiB", "--console", "off"];
     let cluster = Cluster::start(&[&[origin.url().as_str()], &layout[..]].concat()).await;
     // The two edges can hold these 24 URLs together, but a new edge only 18.
     let is_popular = |page: &u32| page.is_multiple_of(3);

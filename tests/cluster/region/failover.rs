@@ -8,6 +8,7 @@ use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
 use meridian_tests::process::{Process, freeze};
 use meridian_tests::site::Site;
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 /// Concurrent clients.
@@ -64,47 +65,47 @@ async fn lead(cluster: &Cluster, name: &str) {
 }
 
 #[tokio::test]
-async fn losing_a_region_with_the_leader_moves_its_clients() {
+async fn clients_move_only_when_most_replicas_lose_their_edge() {
     let site = Site::small();
-    let cluster = Cluster::with_default_timeouts(&[
-        site.argument(),
-        "--regions",
-        "iad,fra",
-        "--replicas",
-        "3",
-    ])
-    .await;
-    lead(&cluster, "control-2").await; // which is in fra
-    is_steered_to(&cluster, "fra", "fra").await;
+    let words = [site.argument(), "--regions", "iad,fra", "--replicas", "3", "--console", "off"];
+    let cluster = Cluster::with_default_timeouts(&words).await;
+    check_verdict_of_one_replica(&cluster).await;
+    check_loss_of_leaders_region(&cluster).await;
+}
+
+async fn check_loss_of_leaders_region(cluster: &Cluster) {
+    lead(cluster, "control-2").await; // which is in fra
+    is_steered_to(cluster, "fra", "fra").await;
     let stored = format!("{}/style.css", cluster.edge("fra").url);
     assert_eq!(Client::get(&stored).await.status, 200);
     cluster.net(&["cut", "fra", "rest"]).await;
-    is_steered_to(&cluster, "fra", "iad").await;
+    is_steered_to(cluster, "fra", "iad").await;
     assert_eq!(Client::get(&stored).await.status, 200, "who is there already is served");
     cluster.net(&["heal"]).await;
-    is_steered_to(&cluster, "fra", "fra").await;
+    is_steered_to(cluster, "fra", "fra").await;
 }
 
-#[tokio::test]
-async fn one_replica_cannot_mark_an_edge_as_down() {
-    let cluster =
-        Cluster::with_default_timeouts(&["--regions", "iad,fra", "--replicas", "3"]).await;
-    is_steered_to(&cluster, "fra", "fra").await;
+/// One replica cannot mark an edge as down, but two can.
+async fn check_verdict_of_one_replica(cluster: &Cluster) {
+    is_steered_to(cluster, "fra", "fra").await;
     cluster.net(&["cut", "fra-1", "control-1"]).await;
-    let first = Control::for_cluster(&cluster);
+    let first = Control::for_cluster(cluster);
     eventually("control-1 does not hear fra-1", WAIT_TIMEOUT, async || {
         let seen = first.send(Method::GET, "/v1/observations", &[], "").await.ok()?.json();
         (seen.pointer("/edges/fra-1/state")? == "unhealthy").then_some(())
     })
     .await;
-    stays_steered_to(&cluster, "fra", "fra").await;
+    stays_steered_to(cluster, "fra", "fra").await;
     cluster.net(&["cut", "fra-1", "control-3"]).await;
-    is_steered_to(&cluster, "fra", "iad").await;
+    is_steered_to(cluster, "fra", "iad").await;
+    cluster.net(&["heal"]).await;
+    is_steered_to(cluster, "fra", "fra").await;
 }
 
 #[tokio::test]
 async fn clients_are_steered_while_replicas_have_lost_all_edges() {
-    let cluster = Cluster::with_default_timeouts(&["--regions", "iad,fra,nrt"]).await;
+    let cluster =
+        Cluster::with_default_timeouts(&["--regions", "iad,fra,nrt", "--console", "off"]).await;
     let region = async |region: &str, to: &str| {
         let dir = cluster.dir().to_str().unwrap();
         let ended = Process::run(&["region", region, to, "--dir", dir]).await;
@@ -131,16 +132,13 @@ async fn clients_are_steered_while_replicas_have_lost_all_edges() {
     is_steered_to(&cluster, "fra", "fra").await;
 }
 
-/// Starts edges in `iad` and `fra`. Their links are direct, so that `up` can be frozen.
-async fn start_monitored_edges(site: &Site) -> Cluster {
-    let cluster = Cluster::start(&[site.argument(), "--regions", "iad,fra", "--direct"]).await;
+async fn wait_for_monitoring(cluster: &Cluster) {
     let edge = cluster.edge("fra");
     eventually("the front door has connected to the edge", WAIT_TIMEOUT, async || {
         (metric(edge.admin(), "edge_connections").await > 0.0).then_some(())
     })
     .await;
-    is_steered_to(&cluster, "fra", "fra").await;
-    cluster
+    is_steered_to(cluster, "fra", "fra").await;
 }
 
 /// Each client from `fra` follows `count` redirects, which must all lead to a response.
@@ -155,16 +153,24 @@ async fn assert_clients_are_served(front: &str, count: usize) {
 }
 
 #[tokio::test]
-async fn no_request_fails_once_a_killed_edge_is_noticed() {
+async fn the_front_door_notices_a_killed_edge_and_then_no_request_fails() {
     let site = Site::small();
-    let mut cluster = start_monitored_edges(&site).await;
+    // The links are direct, so that `up` can be frozen.
+    let words = [site.argument(), "--regions", "iad,fra", "--direct", "--console", "off"];
+    let mut cluster = Cluster::start(&words).await;
+    check_requests_after_kill(&mut cluster).await;
+    check_kill_without_replica(&mut cluster).await;
+}
+
+async fn check_requests_after_kill(cluster: &mut Cluster) {
+    wait_for_monitoring(cluster).await;
     let front = cluster.file().front;
-    assert_clients_are_served(&front, 15).await;
+    assert_clients_are_served(&front, choose_size(3, 15)).await;
 
     let frozen = freeze(cluster.up().pid()); // delays the restart
     let killed = cluster.kill("fra-1");
-    is_steered_to(&cluster, "fra", "iad").await;
-    assert_clients_are_served(&front, 50).await;
+    is_steered_to(cluster, "fra", "iad").await;
+    assert_clients_are_served(&front, choose_size(10, 50)).await;
 
     drop(frozen);
     eventually("clients return to the restarted edge", WAIT_TIMEOUT, async || {
@@ -172,23 +178,21 @@ async fn no_request_fails_once_a_killed_edge_is_noticed() {
         (steered(&front, "fra").await? == format!("{}/style.css", killed.url)).then_some(())
     })
     .await;
-    assert_clients_are_served(&front, 50).await;
+    assert_clients_are_served(&front, choose_size(10, 50)).await;
     cluster.wait_for_restart(&killed).await;
 
     let log = std::fs::read_to_string(cluster.dir().join("log/front.log")).unwrap();
     assert!(log.contains("refuses=true"), "it must not wait for missing heartbeats: {log}");
 }
 
-#[tokio::test]
-async fn the_front_door_notices_a_killed_edge_by_itself() {
-    let site = Site::small();
-    let mut cluster = start_monitored_edges(&site).await;
+async fn check_kill_without_replica(cluster: &mut Cluster) {
+    wait_for_monitoring(cluster).await;
     // No replica can report the edge as down, and `up` cannot restart it.
     let frozen = [cluster.file().node("control-1").pid.unwrap(), cluster.up().pid()].map(freeze);
     let killed = cluster.kill("fra-1");
-    is_steered_to(&cluster, "fra", "iad").await;
+    is_steered_to(cluster, "fra", "iad").await;
     drop(frozen);
     cluster.wait_for_restart(&killed).await;
-    is_steered_to(&cluster, "fra", "fra").await;
+    is_steered_to(cluster, "fra", "fra").await;
     assert_eq!(killed.get("/style.css").await.status, 200);
 }

@@ -9,6 +9,7 @@ use meridian_tests::control::Control;
 use meridian_tests::init_cluster::InitCluster;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::Process;
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::Value;
 
@@ -27,7 +28,15 @@ async fn start_cluster(origin: &ScriptedOrigin, region_cache: &str) -> Cluster {
     let file = home.path().join("site.toml");
     fs::write(&file, format!("origin = '{}'\npreserve_host = false\n{SITE}", origin.url()))
         .unwrap();
-    let arguments = [file.to_str().unwrap(), "--edges", "3", "--region-cache", region_cache];
+    let arguments = [
+        file.to_str().unwrap(),
+        "--edges",
+        "3",
+        "--region-cache",
+        region_cache,
+        "--console",
+        "off",
+    ];
     let cluster = Cluster::start_in(home, &arguments).await;
     let front = cluster.file().front;
     eventually("the front door knows the query policy", WAIT_TIMEOUT, async || {
@@ -67,7 +76,8 @@ async fn targets_with_one_cache_key_reach_one_edge() {
     let cluster = start_cluster(&origin, "no").await;
     let file = cluster.file();
     let control = Control::for_cluster(&cluster);
-    for page in 0..10 {
+    let pages = choose_size(3, 10);
+    for page in 0..pages {
         let spellings = [
             [format!("/{page}"), format!("/{page}?fbclid=1"), format!("/x/../%3{page}?fbclid=2")],
             ["w=1", "w=1&v=1", "v=2&w=%31"].map(|query| format!("/img/{page}?{query}")),
@@ -83,7 +93,7 @@ async fn targets_with_one_cache_key_reach_one_edge() {
             }
         }
     }
-    assert_eq!(origin.all_requests().len(), 20, "{:?}", origin.all_requests());
+    assert_eq!(origin.all_requests().len(), 2 * pages, "{:?}", origin.all_requests());
 }
 
 #[tokio::test]

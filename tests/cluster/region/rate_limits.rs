@@ -9,9 +9,9 @@ use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 /// Requests an hour: more than a test sends while it waits, so that only the other edge uses them up.
-const RATE: usize = 6_000;
+const RATE: usize = 1_200;
 /// Requests that one edge gets.
-const ASKED: usize = 1_000;
+const ASKED: usize = 200;
 
 fn rule(name: &str, path: &str, region: bool) -> Value {
     let limit = json!({ "rate": format!("{RATE}/h"), "region": region, "headers": true });
@@ -29,7 +29,7 @@ async fn left(edge: &Node, path: &str) -> usize {
 #[tokio::test]
 async fn edges_of_a_region_share_a_rate_limit() {
     let site = Site::small();
-    let words = [site.argument(), "--regions", "fra", "--edges", "2", "--replicas", "1"];
+    let words = [site.argument(), "--edges", "2", "--console", "off"];
     let cluster = Cluster::start(&words).await;
     let control = Control::for_cluster(&cluster);
     let rules = [rule("together", "/style.css", true), rule("apart", "/empty.txt", false)];

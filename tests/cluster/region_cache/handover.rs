@@ -2,14 +2,14 @@
 
 use http::Method;
 use meridian_tests::client::{Client, metric};
-use meridian_tests::cluster::{Cluster, Node};
+use meridian_tests::cluster::Node;
 use meridian_tests::control::Control;
-use meridian_tests::origin::{Script, ScriptedOrigin, ok, status};
+use meridian_tests::origin::{Script, ScriptedOrigin, status};
 use meridian_tests::process::freeze;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
-use super::{Region, is_local_hit, post, public};
+use super::{Region, is_local_hit, make_hot_copy, post, public};
 
 impl Region {
     /// Sets the intent of `edge`, and waits until all responses have moved.
@@ -32,16 +32,8 @@ impl Region {
     }
 }
 
-async fn make_hot_copy(edge: &Node, path: &str) {
-    for _ in 0..12 {
-        edge.get(path).await;
-    }
-    assert!(is_local_hit(edge, &edge.get(path).await));
-}
-
-#[tokio::test]
-async fn a_moved_response_answers_like_the_original() {
-    let region = Region::start().await;
+/// A moved response answers like the original.
+pub(super) async fn check_moved_responses(region: &Region) {
     let [former, other] = [0, 1].map(|index| &region.edges[index]);
     let text = public(&"text ".repeat(1_000)).header("content-type", "text/html");
     let rows: [(Script, &[(&str, &str)]); 6] = [
@@ -52,7 +44,7 @@ async fn a_moved_response_answers_like_the_original() {
         (status(204).header("cache-control", "max-age=600"), &[]),
         (public(&"large".repeat(300_000)).header("surrogate-key", "tagged"), &[]),
     ];
-    let paths: Vec<_> = region.list_paths(former).take(rows.len()).collect();
+    let paths: Vec<_> = region.list_paths("moved", former).take(rows.len()).collect();
     let mut originals = Vec::new();
     for (path, (script, headers)) in paths.iter().zip(&rows) {
         region.origin.script(path, script.clone());
@@ -82,11 +74,11 @@ async fn a_moved_response_answers_like_the_original() {
         other.get(path).await;
         assert_eq!(region.origin.count(path), 2, "another language, or a purged tag");
     }
+    region.set_intent(former, "active").await;
 }
 
-#[tokio::test]
-async fn only_anonymous_variants_move() {
-    let region = Region::start().await;
+/// Only anonymous variants move.
+pub(super) async fn check_anonymous_variants(region: &Region) {
     let [former, next, _] = region.rank("/page");
     region.origin.script("/page", public("page").header("vary", "cookie"));
     let log_in = async |edge: &Node| {
@@ -98,13 +90,13 @@ async fn only_anonymous_variants_move() {
     region.set_intent(former, "drained").await;
     assert!(next.get("/page").await.is_hit());
     assert!(!log_in(next).await.is_hit());
+    region.set_intent(former, "active").await;
 }
 
-#[tokio::test]
-async fn a_returning_owner_learns_what_has_happened_to_its_pages() {
-    let region = Region::start().await;
+/// A returning owner learns what has happened to its pages.
+pub(super) async fn check_returning_owner(region: &Region) {
     let former = &region.edges[0];
-    let paths: Vec<_> = region.list_paths(former).take(3).collect();
+    let paths: Vec<_> = region.list_paths("returning", former).take(3).collect();
     let [posted, edited, kept] = &paths[..] else { unreachable!() };
     for path in &paths {
         former.get(path).await;
@@ -131,11 +123,32 @@ async fn a_returning_owner_learns_what_has_happened_to_its_pages() {
 }
 
 #[tokio::test]
-async fn a_hot_copy_outlives_its_owner_unless_it_was_withdrawn() {
+async fn a_hot_copy_outlives_its_owner_unless_it_was_withdrawn_or_deleted() {
     let region = Region::start().await;
     let [owner, holder, third] = [0, 1, 2].map(|index| &region.edges[index]);
-    let paths: Vec<_> = region.list_paths(owner).take(2).collect();
-    let [kept, withdrawn] = &paths[..] else { unreachable!() };
+    let pairs = [delete_hot_page(&region).await, withdraw_hot_page(&region).await];
+    let encoded = copy_page_with_encodings(&region).await;
+    for path in pairs.as_flattened() {
+        region.origin.script(path, status(503));
+    }
+
+    let _control = freeze(region.cluster.file().controls[0].pid.unwrap());
+    region.cluster.kill(&owner.name);
+    assert_eq!(Client::get_with(&encoded, &[("accept-encoding", "gzip")]).await.text(), "page");
+    for edge in [third, holder] {
+        for [kept, removed] in &pairs {
+            assert_eq!(edge.get(kept).await.text(), "page", "{kept}");
+            let reply = edge.get(removed).await;
+            assert_eq!(reply.status, 503, "{removed}: {reply:?}");
+        }
+    }
+}
+
+/// Returns two paths of the first edge that the second has copied. The latter is withdrawn.
+async fn withdraw_hot_page(region: &Region) -> [String; 2] {
+    let [owner, holder] = [0, 1].map(|index| &region.edges[index]);
+    let paths: Vec<_> = region.list_paths("withdrawn", owner).take(2).collect();
+    let withdrawn = &paths[1];
     for path in &paths {
         region.origin.script(path, public("page").header("vary", "x-device"));
         make_hot_copy(holder, path).await;
@@ -151,17 +164,41 @@ async fn a_hot_copy_outlives_its_owner_unless_it_was_withdrawn() {
         (reply.status != 200).then_some(())
     })
     .await;
+    paths.try_into().unwrap()
+}
 
+/// Returns two paths of the first edge of which the second has stale copies. The latter is deleted.
+async fn delete_hot_page(region: &Region) -> [String; 2] {
+    let [owner, holder, third] = [0, 1, 2].map(|index| &region.edges[index]);
+    let paths: Vec<_> = region.list_paths("deleted", owner).take(2).collect();
+    let deleted = &paths[1];
     for path in &paths {
-        region.origin.script(path, status(503));
+        make_hot_copy(holder, path).await;
     }
-    region.cluster.kill(&owner.name);
-    let _control = freeze(region.cluster.file().controls[0].pid.unwrap());
-    for edge in [third, holder] {
-        assert_eq!(edge.get(kept).await.text(), "page");
-        let reply = edge.get(withdrawn).await;
-        assert_eq!(reply.status, 503, "{reply:?}");
-    }
+    Control::for_cluster(&region.cluster)
+        .purge_everywhere(&json!({"prefix": "/", "soft": true}))
+        .await;
+    let url = format!("{}/v1/explain?url={}{deleted}", holder.admin(), holder.url);
+    assert_eq!(Client::get(&url).await.json()["outage"]["survives"], true);
+    post(third, deleted).await;
+    eventually("the notice has arrived", WAIT_TIMEOUT, async || {
+        (Client::get(&url).await.json()["outage"]["survives"] == false).then_some(())
+    })
+    .await;
+    paths.try_into().unwrap()
+}
+
+/// Returns a URL at the second edge, the next owner. The third has a copy for any encoding.
+async fn copy_page_with_encodings(region: &Region) -> String {
+    let [owner, next, holder] = [0, 1, 2].map(|index| &region.edges[index]);
+    let mut paths = region.list_paths("encoded", owner);
+    let path = paths.find(|path| region.rank(path)[1].name == next.name).unwrap();
+    region.origin.script(&path, public("page").header("vary", "accept-encoding"));
+    make_hot_copy(holder, &path).await;
+    region.origin.script(&path, status(503));
+    let url = format!("{}{path}", next.url);
+    assert_eq!(Client::get_with(&url, &[("accept-encoding", "br")]).await.text(), "page");
+    url
 }
 
 #[tokio::test]
@@ -186,125 +223,4 @@ async fn siblings_drop_a_page_that_was_deleted_before_a_fallback_origin() {
         let is_gone = async || (holder.get(path).await.text() != "page").then_some(());
         eventually(format!("the copy of {path} is gone"), WAIT_TIMEOUT, is_gone).await;
     }
-}
-
-#[tokio::test]
-async fn a_dead_owner_does_not_hide_the_open_breaker_of_the_origin() {
-    let region = Region::start().await;
-    let [owner, next, _] = region.rank("/page");
-    let url = format!("{}/v1/origins/origin-1/breaker", next.admin());
-    let token = format!("Bearer {}", region.cluster.token());
-    let headers = [("content-type", "application/json"), ("authorization", &token)];
-    let opened = Client::request(Method::PUT, &url, &headers, r#"{"state":"open"}"#.into()).await;
-    assert_eq!(opened.status, 200, "{opened:?}");
-    let alone = next.get(&region.list_paths(next).next().unwrap()).await;
-
-    let _control = freeze(region.cluster.file().controls[0].pid.unwrap());
-    region.cluster.kill(&owner.name);
-    let reply = next.get("/page").await;
-    assert_eq!((reply.status, reply.text()), (alone.status, alone.text()));
-}
-
-#[tokio::test]
-async fn a_dead_owner_uses_up_no_retry() {
-    let region = Region::start().await;
-    let [owner, next, _] = region.rank("/page");
-    let own = region.list_paths(next).next().unwrap();
-    region.origin.script_default(status(503));
-    let _control = freeze(region.cluster.file().controls[0].pid.unwrap());
-    region.cluster.kill(&owner.name);
-    let reply = next.get("/page").await;
-    assert_eq!(reply.status, next.get(&own).await.status);
-    assert_eq!(region.origin.count("/page"), region.origin.count(&own));
-}
-
-#[tokio::test]
-async fn the_error_of_a_shield_reports_a_withdrawal() {
-    let origin = ScriptedOrigin::start().await;
-    origin.script_default(ok("page").header("cache-control", "max-age=0, stale-if-error=600"));
-    let cluster = Cluster::start(&[&origin.url(), "--regions", "iad,fra", "--shield", "iad"]).await;
-    let [shield, child] = ["iad", "fra"].map(|region| cluster.edge(region));
-    let refusals = [
-        status(404),
-        status(403),
-        status(302).header("location", "/login"),
-        ok("").header("cache-control", "private"),
-    ];
-    for (number, refusal) in refusals.into_iter().enumerate() {
-        let path = format!("/{number}");
-        assert_eq!(child.get(&path).await.text(), "page");
-        origin.script(&path, refusal.header("cache-control", "no-store"));
-        shield.get(&path).await;
-        origin.script(&path, status(500));
-        assert_eq!(child.get(&path).await.status, 500, "{path}");
-    }
-}
-
-#[tokio::test]
-async fn a_hot_copy_made_after_a_post_in_another_region_replaces_no_error() {
-    let origin = ScriptedOrigin::start().await;
-    origin.script_default(public("page"));
-    let url = origin.url();
-    let cluster =
-        Cluster::start(&[&url, "--regions", "iad,fra", "--edges", "2", "--shield", "iad"]).await;
-    let edges = cluster.file().edges;
-    for edge in &edges {
-        let has_peer = async || (metric(edge.admin(), "edge_peers").await == 2.0).then_some(());
-        eventually("the edge knows its region", WAIT_TIMEOUT, has_peer).await;
-    }
-    cluster.edge("fra").get("/page").await;
-    post(&cluster.edge("iad"), "/page").await;
-    origin.script_default(status(503));
-    for edge in edges.iter().filter(|edge| edge.name.starts_with("fra")) {
-        make_hot_copy(edge, "/page").await;
-    }
-    Control::for_cluster(&cluster).purge_everywhere(&json!({"prefix": "/", "soft": true})).await;
-    for edge in &edges {
-        let reply = edge.get("/page").await;
-        assert_eq!(reply.status, 503, "{reply:?}");
-    }
-}
-
-#[tokio::test]
-async fn a_deleted_page_does_not_return_when_its_owner_dies() {
-    let region = Region::start().await;
-    let [owner, holder, third] = [0, 1, 2].map(|index| &region.edges[index]);
-    let paths: Vec<_> = region.list_paths(owner).take(2).collect();
-    let [kept, deleted] = &paths[..] else { unreachable!() };
-    for path in &paths {
-        make_hot_copy(holder, path).await;
-    }
-    Control::for_cluster(&region.cluster)
-        .purge_everywhere(&json!({"prefix": "/", "soft": true}))
-        .await;
-    let url = format!("{}/v1/explain?url={}{deleted}", holder.admin(), holder.url);
-    assert_eq!(Client::get(&url).await.json()["outage"]["survives"], true);
-    post(third, deleted).await;
-    eventually("the notice has arrived", WAIT_TIMEOUT, async || {
-        (Client::get(&url).await.json()["outage"]["survives"] == false).then_some(())
-    })
-    .await;
-
-    region.origin.script_default(status(503));
-    let _control = freeze(region.cluster.file().controls[0].pid.unwrap());
-    region.cluster.kill(&owner.name);
-    for edge in [third, holder] {
-        assert_eq!(edge.get(kept).await.text(), "page");
-        let reply = edge.get(deleted).await;
-        assert_eq!(reply.status, 503, "{reply:?}");
-    }
-}
-
-#[tokio::test]
-async fn a_siblings_copy_serves_another_encoding() {
-    let region = Region::start().await;
-    let [owner, next, holder] = region.rank("/page");
-    region.origin.script("/page", public("page").header("vary", "accept-encoding"));
-    make_hot_copy(holder, "/page").await;
-    region.origin.script("/page", status(503));
-    let url = format!("{}/page", next.url);
-    assert_eq!(Client::get_with(&url, &[("accept-encoding", "br")]).await.text(), "page");
-    let _control = freeze(region.cluster.file().controls[0].pid.unwrap());
-    region.cluster.kill(&owner.name);
-    assert_eq!(Client::get_with(&url, &[("accept-encoding", "gzip")]).await.text(), "page");
 }
