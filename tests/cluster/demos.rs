@@ -1,7 +1,7 @@
 //! The demos in their short versions, and each with its guarantee turned off.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
@@ -15,6 +15,8 @@ use crate::demo_output::{assert_readable, find_bad_line};
 
 /// Time limit of a demo on a busy machine.
 const DEMO_PATIENCE: Duration = Duration::from_secs(300);
+/// How often the processes of a demo are listed, which reads every process of the machine.
+const LISTING_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs a demo to its end.
 async fn play(arguments: &[&str]) -> ProcessOutput {
@@ -23,8 +25,12 @@ async fn play(arguments: &[&str]) -> ProcessOutput {
     all.extend(arguments);
     let mut demo = Process::start(logs.path(), &all);
     let mut seen = Vec::new();
+    let mut next_listing = Instant::now();
     eventually("the demo has ended", DEMO_PATIENCE, async || {
-        seen.extend(list_descendants(demo.pid()));
+        if Instant::now() >= next_listing {
+            seen.extend(list_descendants(demo.pid()));
+            next_listing = Instant::now() + LISTING_INTERVAL;
+        }
         (!demo.is_running()).then_some(())
     })
     .await;
@@ -80,18 +86,8 @@ async fn demo_slow_origin() {
 }
 
 #[tokio::test]
-async fn demo_flapping() {
-    holds("flapping").await;
-}
-
-#[tokio::test]
 async fn demo_retry_storm() {
     holds("retry-storm").await;
-}
-
-#[tokio::test]
-async fn demo_herd() {
-    holds("herd").await;
 }
 
 /// The numbers in each line of `text` that contains `label`.
@@ -108,6 +104,8 @@ async fn compares_runs_with_and_without_the_protection() {
     let ended = play(&["herd", "--seconds", "1", "--details"]).await;
     assert_eq!(ended.status.code(), Some(0), "only the first run is checked: {ended:?}");
     assert_readable(&ended.stdout);
+    assert_eq!(find_bad_line(&ended.stderr), None);
+    assert!(ended.stdout.lines().filter(|line| line.starts_with("ok ")).count() >= 3, "{ended:?}");
     assert_eq!(find_numbers(&ended.stdout, "")[..2], [[2, 200], [200, 200]], "{ended:?}");
     let rows = find_numbers(&ended.stdout, "requests that reached the origin");
     assert_eq!(rows, [[2, 200], [2, 200], [2, 2], [2, 2]], "two phases, two checks: {ended:?}");
@@ -186,8 +184,14 @@ async fn broken_outage_stands_beside_the_protected_one() {
 
 #[tokio::test]
 async fn flapping_has_as_many_outages_without_the_breaker() {
-    let ended = play(&["flapping", "--seconds", "1"]).await;
+    let home = tempfile::tempdir().unwrap();
+    let report = home.path().join("report.html");
+    let ended = play(&["flapping", "--seconds", "1", "--report", report.to_str().unwrap()]).await;
     assert_eq!(ended.status.code(), Some(0), "{ended:?}");
+    assert_readable(&ended.stdout);
+    assert_eq!(find_bad_line(&ended.stderr), None);
+    let page = std::fs::read_to_string(report).unwrap();
+    assert!(page.matches(">ok – ").count() >= 3 && !page.contains(">FAILED – "), "{page}");
     assert_eq!(find_numbers(&ended.stdout, "whole demo")[0], [2, 2], "{ended:?}");
 }
 

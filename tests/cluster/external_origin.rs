@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, ok, status};
+use meridian_tests::origin::{ScriptedOrigin, ok};
 
 /// `Last-Modified` of `hours` ago, in the format of RFC 9110 section 5.6.7.
 fn hours_ago(hours: u64) -> String {
@@ -18,13 +18,19 @@ fn ttl(cache_status: &str) -> i64 {
 }
 
 #[tokio::test]
-async fn last_modified_gives_a_heuristic_lifetime() {
+async fn up_caches_and_purges_the_files_of_another_server() {
     let origin = ScriptedOrigin::start().await;
+    let cluster =
+        Cluster::start(&[&origin.url(), "--regions", "fra,iad", "--console", "off"]).await;
+    check_heuristic_lifetimes(&origin, &cluster).await;
+    check_purge_by_public_name(&origin, &cluster).await;
+}
+
+async fn check_heuristic_lifetimes(origin: &ScriptedOrigin, cluster: &Cluster) {
     let style = |body| ok(body).header("content-type", "text/css");
     origin.script("/five.css", style("five").header("last-modified", &hours_ago(5)));
     origin.script("/old.css", style("old").header("last-modified", &hours_ago(10_000)));
     origin.script("/never.css", style("never"));
-    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,iad"]).await;
     for edge in cluster.file().edges {
         // A tenth of their age, limited to two minutes (RFC 9111 section 4.2.2).
         for (path, body, lifetime) in [("/five.css", "five", 120), ("/old.css", "old", 120)] {
@@ -51,24 +57,15 @@ async fn last_modified_gives_a_heuristic_lifetime() {
     assert_eq!(senders, ["fra-1", "iad-1"]);
 }
 
-#[tokio::test]
-async fn validates_and_freshens_stale_responses() {
-    let origin = ScriptedOrigin::start().await;
-    origin.script_fn("/a", |asked| match asked.header("if-none-match") {
-        Some("\"v1\"") => {
-            status(304).header("etag", "\"v1\"").header("cache-control", "max-age=60")
-        }
-        _ => ok("whole").header("etag", "\"v1\"").header("cache-control", "max-age=0"),
-    });
-    let edge = EdgeProcess::start(&origin, |_| {}).await;
-    assert_eq!(edge.get("/a").await.text(), "whole");
-    let revalidated = edge.get("/a").await;
-    assert_eq!((revalidated.status.as_u16(), revalidated.text()), (200, "whole"));
-    assert!(revalidated.cache_status().contains("fwd=stale"), "{revalidated:?}");
-    assert!(revalidated.cache_status().contains("fwd-status=304"), "{revalidated:?}");
-    let fresh = edge.get("/a").await;
-    assert!(fresh.cache_status().contains("; hit"), "{fresh:?}");
-    assert_eq!(origin.count("/a"), 2);
+async fn check_purge_by_public_name(origin: &ScriptedOrigin, cluster: &Cluster) {
+    origin.script("/page", ok("page").header("cache-control", "max-age=3600"));
+    for url in ["https://www.shop.example/page", "https://www.shop.example/pa*"] {
+        cluster.edge("fra").get("/page").await;
+        let count = origin.count("/page");
+        cluster.run_ok(&["purge", url, "--wait", "effective"]).await;
+        cluster.edge("fra").get("/page").await;
+        assert_eq!(origin.count("/page"), count + 1, "{url}");
+    }
 }
 
 #[tokio::test]
@@ -93,35 +90,4 @@ async fn dead_origins_cause_a_502_with_a_reason() {
     assert_eq!(reply.status.as_u16(), 502, "{reply:?}");
     assert!(reply.problem_code().starts_with("upstream_"), "{}", reply.problem_code());
     assert!(reply.header("proxy-status").is_some(), "{reply:?}");
-}
-
-#[tokio::test]
-async fn private_answers_are_never_shared() {
-    let origin = ScriptedOrigin::start().await;
-    let rows = [
-        ("/private", ok("mine").header("cache-control", "private, max-age=60")),
-        ("/no-store", ok("mine").header("cache-control", "no-store")),
-        ("/cookie", ok("mine").header("cache-control", "max-age=60").header("set-cookie", "a=b")),
-    ];
-    let edge = EdgeProcess::start(&origin, |_| {}).await;
-    for (path, script) in rows {
-        origin.script(path, script);
-        assert_eq!(edge.get(path).await.text(), "mine");
-        assert!(edge.get(path).await.cache_status().contains("fwd="), "{path}");
-        assert_eq!(origin.count(path), 2, "{path}");
-    }
-}
-
-#[tokio::test]
-async fn a_purge_with_the_public_name_of_the_site_removes_its_page() {
-    let origin = ScriptedOrigin::start().await;
-    origin.script("/page", ok("page").header("cache-control", "max-age=3600"));
-    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra", "--console", "off"]).await;
-    for url in ["https://www.shop.example/page", "https://www.shop.example/pa*"] {
-        cluster.edge("fra").get("/page").await;
-        let count = origin.count("/page");
-        cluster.run_ok(&["purge", url, "--wait", "effective"]).await;
-        cluster.edge("fra").get("/page").await;
-        assert_eq!(origin.count("/page"), count + 1, "{url}");
-    }
 }

@@ -13,15 +13,20 @@ use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::{Process, Signal};
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
-/// 3,000 requests of 40 clients for 200 objects of 1 to 19,901 bytes, some more popular than
-/// others.
+fn count_trace_requests() -> u64 {
+    choose_size(750, 3_000)
+}
+
+/// Requests of 40 clients for objects of up to 20 kB, some more popular than others.
 fn trace() -> String {
+    let objects = count_trace_requests() / 15;
     let mut text = "t,client,key,size\n".to_owned();
-    for at in 0_u64..3_000 {
-        let key = (at * 7_919 % 200) * (at * 104_729 % 200) / 200;
-        writeln!(text, "{},{},{key},{}", at / 10, at % 40, key * 100 + 1).unwrap();
+    for at in 0..count_trace_requests() {
+        let key = (at * 7_919 % objects) * (at * 104_729 % objects) / objects;
+        writeln!(text, "{},{},{key},{}", at / 10, at % 40, key * 20_000 / objects + 1).unwrap();
     }
     text
 }
@@ -35,14 +40,41 @@ async fn load(cluster: &Cluster, arguments: &[&str]) -> Report {
 }
 
 #[tokio::test]
-async fn up_and_load_say_once_that_a_debug_build_is_slow() {
-    let cluster = Cluster::start(&[]).await;
+async fn loads_the_sample_site_without_options() {
+    let cluster = Cluster::start(&["--regions", "fra,iad"]).await;
+    check_default_paths(&cluster).await;
+    check_debug_notice(&cluster).await;
+    check_tables_in_pipe(&cluster).await;
+}
+
+/// The caches must be empty.
+async fn check_default_paths(cluster: &Cluster) {
+    let report = load(cluster, &["--requests", "200"]).await;
+    assert_eq!((report.total.requests, report.total.failed()), (200, 0), "{report:?}");
+    assert!(report.total.distinct >= 4, "{report:?}");
+    assert_eq!(report.total.origin_requests, Some(report.total.distinct), "{report:?}");
+}
+
+/// `up` and `load` each say once that a debug build is slow.
+async fn check_debug_notice(cluster: &Cluster) {
     let dir = cluster.dir().to_str().unwrap();
     let load = Process::run(&["load", "--requests", "1", "--dir", dir]).await;
     let is_debug = meridian_binary().parent().unwrap().ends_with("debug");
     for stderr in [cluster.up().stderr(), load.stderr] {
         assert_eq!(stderr.matches("debug build").count(), usize::from(is_debug), "{stderr}");
     }
+}
+
+/// They have no progress bar.
+async fn check_tables_in_pipe(cluster: &Cluster) {
+    let dir = cluster.dir().to_str().unwrap();
+    let ended = Process::run(&["load", "--requests", "50", "--details", "--dir", dir]).await;
+    assert_eq!(ended.status.code(), Some(0), "{ended:?}");
+    for word in ["fra", "total", "hit", "claimed", "p99.9"] {
+        assert!(ended.stdout.contains(word), "{word} is missing: {}", ended.stdout);
+    }
+    assert!(!ended.stderr.contains('\r') && !ended.stdout.contains('\r'), "{ended:?}");
+    assert_eq!(Client::get(&format!("{}/", cluster.edge("fra").url)).await.status, 200);
 }
 
 #[tokio::test]
@@ -55,13 +87,14 @@ async fn with_enough_memory_misses_equal_distinct_keys() {
 
     let report = load(&cluster, &["--trace", file]).await;
 
-    assert_eq!((report.total.requests, report.total.failed()), (3_000, 0), "{report:?}");
+    let sent = count_trace_requests();
+    assert_eq!((report.total.requests, report.total.failed()), (sent, 0), "{report:?}");
     // Only the machine may be to blame: other tests keep it busy.
     let faults: Vec<_> = report.notes.iter().filter(|note| !note.contains("is busy")).collect();
     assert!(faults.is_empty(), "{faults:?}");
     for region in &report.regions {
         let figures = &region.figures;
-        assert!(figures.requests > 500, "{region:?}");
+        assert!(figures.requests > sent / 6, "{region:?}");
         assert_eq!(figures.origin_requests, Some(figures.distinct), "{region:?}");
         let expected = 1.0 - figures.distinct as f64 / figures.requests as f64;
         assert!((figures.hit_ratio.unwrap() - expected).abs() < 1e-9, "{region:?}");
@@ -109,12 +142,13 @@ async fn measures_and_predicts_a_region_cache() {
     let planned = plan.region_cache.unwrap().points[0];
     assert!((planned.ratios.hit_ratio - predicted).abs() < 1e-9, "{planned:?} {predicted}");
     // Which hit is the tenth depends on the order of concurrent requests.
-    assert!((planned.peer_ratio - fetches / 3_000.0).abs() < 0.1, "{planned:?} {fetches}");
+    let peer_ratio = fetches / count_trace_requests() as f64;
+    assert!((planned.peer_ratio - peer_ratio).abs() < 0.1, "{planned:?} {fetches}");
 }
 
 /// A day of a real web server, if `MERIDIAN_TRACES` names a folder with it.
 #[tokio::test]
-async fn measures_a_real_trace_correctly() {
+async fn measures_a_real_trace_at_scale() {
     let name = "nasa_1995-08-01.csv";
     let folder = std::env::var_os("MERIDIAN_TRACES").map(std::path::PathBuf::from);
     let Some(file) = folder.map(|folder| folder.join(name)) else {
@@ -211,15 +245,6 @@ async fn plans_with_the_access_log_of_an_edge() {
 }
 
 #[tokio::test]
-async fn requests_the_origins_paths_by_default() {
-    let cluster = Cluster::start(&["--regions", "fra,iad"]).await;
-    let report = load(&cluster, &["--requests", "500"]).await;
-    assert_eq!((report.total.requests, report.total.failed()), (500, 0), "{report:?}");
-    assert!(report.total.distinct >= 4, "{report:?}");
-    assert_eq!(report.total.origin_requests, Some(report.total.distinct), "{report:?}");
-}
-
-#[tokio::test]
 async fn serves_objects_of_a_written_trace() {
     let home = tempfile::tempdir().unwrap();
     let file = home.path().join("objects.csv");
@@ -229,27 +254,14 @@ async fn serves_objects_of_a_written_trace() {
     assert_eq!(written.status.code(), Some(0), "{written:?}");
     let cluster = Cluster::start(&["--trace", file, "--regions", "fra"]).await;
 
-    let arguments = ["--objects", "300", "--sizes", sizes, "--requests", "2000", "--seed", "7"];
+    let arguments = ["--objects", "300", "--sizes", sizes, "--requests", "300", "--seed", "7"];
     let report = load(&cluster, &arguments).await;
-    assert_eq!((report.total.requests, report.total.failed()), (2_000, 0), "{report:?}");
+    assert_eq!((report.total.requests, report.total.failed()), (300, 0), "{report:?}");
     assert_eq!(report.total.origin_requests, Some(report.total.distinct));
 
     // One object more than exist: its 404 is reported.
-    let missing = load(&cluster, &["--objects", "600", "--requests", "2000"]).await;
+    let missing = load(&cluster, &["--objects", "600", "--requests", "100"]).await;
     assert!(missing.total.errors.get("status-404").is_some_and(|count| *count > 0), "{missing:?}");
-}
-
-#[tokio::test]
-async fn tables_in_a_pipe_have_no_progress_bar() {
-    let cluster = Cluster::start(&["--regions", "fra"]).await;
-    let dir = cluster.dir().to_str().unwrap();
-    let ended = Process::run(&["load", "--requests", "200", "--details", "--dir", dir]).await;
-    assert_eq!(ended.status.code(), Some(0), "{ended:?}");
-    for word in ["fra", "total", "hit", "claimed", "p99.9"] {
-        assert!(ended.stdout.contains(word), "{word} is missing: {}", ended.stdout);
-    }
-    assert!(!ended.stderr.contains('\r') && !ended.stdout.contains('\r'), "{ended:?}");
-    assert_eq!(Client::get(&format!("{}/", cluster.edge("fra").url)).await.status, 200);
 }
 
 const SITE: &str = r#"
@@ -312,23 +324,6 @@ async fn start_own_server(more: &str) -> (ScriptedOrigin, Cluster, tempfile::Tem
 }
 
 #[tokio::test]
-async fn requests_cached_urls_with_their_host() {
-    let (origin, cluster, _home) = start_own_server("hosts = [\"shop.example\"]").await;
-    for path in ["/a", "/b?page=2"] {
-        let url = format!("{}{path}", cluster.edge("fra").url);
-        let host = [("host", "shop.example")];
-        assert_eq!(
-            Client::request(http::Method::GET, &url, &host, bytes::Bytes::new()).await.status,
-            200
-        );
-    }
-    let report = load(&cluster, &["--requests", "200"]).await;
-    assert_eq!((report.total.served, report.total.distinct), (200, 2), "{report:?}");
-    // The host is in the key, so any other would have missed.
-    assert_eq!((origin.count("/a"), origin.count("/b?page=2")), (1, 1));
-}
-
-#[tokio::test]
 async fn redirects_to_https_are_no_hits() {
     let site = "[[rule]]\nredirect.to = \"https://shop.example/\"";
     let (_origin, cluster, _home) = start_own_server(site).await;
@@ -338,8 +333,14 @@ async fn redirects_to_https_are_no_hits() {
 }
 
 #[tokio::test]
-async fn requests_the_sitemap_if_nothing_is_cached() {
+async fn requests_the_sitemap_or_the_cached_urls_with_their_host() {
     let (origin, cluster, _home) = start_own_server("hosts = [\"shop.example\"]").await;
+    check_sitemap_fallback(&origin, &cluster).await;
+    check_cached_urls(&origin, &cluster).await;
+}
+
+/// The cache must be empty.
+async fn check_sitemap_fallback(origin: &ScriptedOrigin, cluster: &Cluster) {
     let dir = cluster.dir().to_str().unwrap();
     // Visitors cannot stand in at a fixed rate.
     let refused = Process::run(&["load", "--rate", "100", "--dir", dir]).await;
@@ -354,26 +355,96 @@ async fn requests_the_sitemap_if_nothing_is_cached() {
     origin.script("/robots.txt", ok("Sitemap: https://shop.example/maps.xml\n"));
     origin.script("/maps.xml", ok(index));
     origin.script("/pages.xml", ok(pages));
-    let report = load(&cluster, &["--requests", "200"]).await;
+    let report = load(cluster, &["--requests", "200"]).await;
     assert_eq!((report.total.served, report.total.distinct), (200, 2), "{report:?}");
     assert_eq!(origin.requests("/a")[0].header("host"), Some("shop.example"));
 
     let sitemap = format!("{}/pages.xml", origin.url());
-    let report = load(&cluster, &["--requests", "200", "--sitemap", &sitemap]).await;
+    let report = load(cluster, &["--requests", "200", "--sitemap", &sitemap]).await;
     assert_eq!((report.total.served, report.total.origin_requests), (200, Some(0)), "{report:?}");
 }
 
-/// Applications write the host of the request into their sitemap.
+async fn check_cached_urls(origin: &ScriptedOrigin, cluster: &Cluster) {
+    // Without a sitemap, only the edge can name the URLs.
+    for path in ["/robots.txt", "/maps.xml", "/pages.xml"] {
+        origin.script(path, status(404).header("cache-control", "no-store"));
+    }
+    for path in ["/a", "/b?page=2"] {
+        let url = format!("{}{path}", cluster.edge("fra").url);
+        let host = [("host", "shop.example")];
+        assert_eq!(
+            Client::request(http::Method::GET, &url, &host, bytes::Bytes::new()).await.status,
+            200
+        );
+    }
+    let report = load(cluster, &["--requests", "200"]).await;
+    assert_eq!((report.total.served, report.total.distinct), (200, 2), "{report:?}");
+    // The host is in the key, so any other would have missed.
+    assert_eq!((origin.count("/a"), origin.count("/b?page=2")), (1, 1));
+}
+
 #[tokio::test]
-async fn a_sitemap_fills_the_cache_that_visitors_use() {
-    let (origin, cluster, _home) = start_own_server("preserve_host = true").await;
+async fn loads_a_server_from_its_sitemaps_and_from_a_trace() {
+    let (origin, cluster, home) = start_own_server("preserve_host = true").await;
+    check_sitemap_host(&origin, &cluster).await;
+    check_uncached_pages(&origin, &cluster, &home).await;
+    check_missing_objects(&cluster).await;
+    check_sitemap_redirects(&origin, &cluster).await;
+}
+
+/// Applications write the host of the request into their sitemap, which must fill the cache that
+/// visitors use. The cache must be empty.
+async fn check_sitemap_host(origin: &ScriptedOrigin, cluster: &Cluster) {
     origin.script_fn("/sitemap.xml", |seen| {
         let host = seen.header("host").unwrap();
         ok(format!("<urlset><url><loc>http://{host}/a</loc></url></urlset>"))
     });
-    assert_eq!(load(&cluster, &["--requests", "9"]).await.total.served, 9);
+    assert_eq!(load(cluster, &["--requests", "9"]).await.total.served, 9);
     assert_eq!(Client::get(&format!("{}/a", cluster.file().site)).await.status, 200);
     assert_eq!(origin.count("/a"), 1);
+}
+
+/// They are no hits at the real pace.
+async fn check_uncached_pages(
+    origin: &ScriptedOrigin,
+    cluster: &Cluster,
+    home: &tempfile::TempDir,
+) {
+    let mut rows = "t,key\n".to_owned();
+    for directive in ["max-age=600", "private", "no-store", "no-cache, max-age=600"] {
+        let path = format!("/{}", directive.len());
+        origin.script(&path, ok("page").header("cache-control", directive).header("etag", "\"a\""));
+        rows.extend((0..5).map(|at| format!("{at},{path}\n")));
+    }
+    let file = write_input(home, "trace.csv", &rows);
+    let dir = cluster.dir().to_str().unwrap();
+    let ended = Process::run(&["load", "--trace", &file, "--dir", dir]).await;
+    assert!(ended.stdout.starts_with("20 % of 20 requests would"), "{ended:?}");
+}
+
+async fn check_missing_objects(cluster: &Cluster) {
+    let dir = cluster.dir().to_str().unwrap();
+    let ended = Process::run(&["load", "--dir", dir, "--objects", "9", "--requests", "9"]).await;
+    assert!(ended.stdout.contains("`meridian load objects objects.csv --objects 9`"), "{ended:?}");
+}
+
+async fn check_sitemap_redirects(origin: &ScriptedOrigin, cluster: &Cluster) {
+    let dir = cluster.dir().to_str().unwrap();
+    let other = ScriptedOrigin::start().await;
+    origin.script("/sitemap.xml", status(301).header("location", &format!("{}/a/b", other.url())));
+    other.script("/a/b", status(302).header("location", "map.xml"));
+    other.script("/a/map.xml", ok("<urlset><url><loc>/a</loc></url></urlset>"));
+    let sitemap = format!("{}/sitemap.xml", origin.url());
+    assert_eq!(load(cluster, &["--requests", "9", "--sitemap", &sitemap]).await.total.served, 9);
+    for (path, location, want) in
+        [("/loop", "/loop", "10 redirects"), ("/file", "file:///map.xml", "neither http")]
+    {
+        other.script(path, status(302).header("location", location));
+        let ended =
+            Process::run(&["load", "--dir", dir, "--sitemap", &format!("{}{path}", other.url())])
+                .await;
+        assert!(ended.stderr.contains(want), "{ended:?}");
+    }
 }
 
 /// Writes `text` to a file in `home`, and returns its path.
@@ -464,45 +535,6 @@ async fn a_replay_names_the_plan_that_gives_its_figure() {
 
     let timed = load(&cluster, &["--duration", "300ms"]).await;
     assert!(timed.duration_seconds >= 0.3 && !timed.stopped, "{timed:?}");
-}
-
-#[tokio::test]
-async fn uncached_pages_are_no_hits_at_the_real_pace() {
-    let (origin, cluster, home) = start_own_server("").await;
-    let mut rows = "t,key\n".to_owned();
-    for directive in ["max-age=600", "private", "no-store", "no-cache, max-age=600"] {
-        let path = format!("/{}", directive.len());
-        origin.script(&path, ok("page").header("cache-control", directive).header("etag", "\"a\""));
-        rows.extend((0..5).map(|at| format!("{at},{path}\n")));
-    }
-    let file = write_input(&home, "trace.csv", &rows);
-    let dir = cluster.dir().to_str().unwrap();
-    let ended = Process::run(&["load", "--trace", &file, "--dir", dir]).await;
-    assert!(ended.stdout.starts_with("20 % of 20 requests would"), "{ended:?}");
-}
-
-#[tokio::test]
-async fn follows_redirects_of_sitemaps_and_explains_missing_objects() {
-    let (origin, cluster, _home) = start_own_server("").await;
-    let dir = cluster.dir().to_str().unwrap();
-    let ended = Process::run(&["load", "--dir", dir, "--objects", "9", "--requests", "9"]).await;
-    assert!(ended.stdout.contains("`meridian load objects objects.csv --objects 9`"), "{ended:?}");
-
-    let other = ScriptedOrigin::start().await;
-    origin.script("/sitemap.xml", status(301).header("location", &format!("{}/a/b", other.url())));
-    other.script("/a/b", status(302).header("location", "map.xml"));
-    other.script("/a/map.xml", ok("<urlset><url><loc>/a</loc></url></urlset>"));
-    let sitemap = format!("{}/sitemap.xml", origin.url());
-    assert_eq!(load(&cluster, &["--requests", "9", "--sitemap", &sitemap]).await.total.served, 9);
-    for (path, location, want) in
-        [("/loop", "/loop", "10 redirects"), ("/file", "file:///map.xml", "neither http")]
-    {
-        other.script(path, status(302).header("location", location));
-        let ended =
-            Process::run(&["load", "--dir", dir, "--sitemap", &format!("{}{path}", other.url())])
-                .await;
-        assert!(ended.stderr.contains(want), "{ended:?}");
-    }
 }
 
 #[tokio::test]

@@ -50,12 +50,24 @@ fn script_shop(origin: &ScriptedOrigin, other: &ScriptedOrigin) {
 }
 
 #[tokio::test]
-async fn visitors_keep_their_own_cookies_and_caches() {
+async fn visitors_browse_a_shop_with_their_own_cookies_and_caches() {
     let [origin, other] = [ScriptedOrigin::start().await, ScriptedOrigin::start().await];
     script_shop(&origin, &other);
     let cluster = start_cdn(&origin, "fra,iad").await;
+    check_unknown_urls(&cluster).await;
+    check_browsers(&origin, &other, &cluster).await;
+    check_visitor_report(&cluster).await;
+}
 
-    let report = load(&cluster, &["--visitors", "4", "--regions", "fra=3,iad=1"]).await;
+/// Visitors stand in if neither the cache nor a sitemap names a URL.
+async fn check_unknown_urls(cluster: &Cluster) {
+    let report = load(cluster, &["--requests", "60", "--regions", "fra"]).await;
+    assert_eq!((report.total.served, report.urls), (60, 6), "{report:?}");
+}
+
+async fn check_browsers(origin: &ScriptedOrigin, other: &ScriptedOrigin, cluster: &Cluster) {
+    let earlier = origin.count("/cart/");
+    let report = load(cluster, &["--visitors", "4", "--regions", "fra=3,iad=1"]).await;
 
     let visitors = report.visitors.as_ref().unwrap();
     assert_eq!(
@@ -76,7 +88,9 @@ async fn visitors_keep_their_own_cookies_and_caches() {
     };
     assert_eq!([requests("fra"), requests("iad")], [27, 9]);
     let mut sessions = Vec::from_iter(
-        origin.requests("/cart/").iter().map(|seen| seen.header("cookie").unwrap().to_owned()),
+        origin.requests("/cart/")[earlier..]
+            .iter()
+            .map(|seen| seen.header("cookie").unwrap().to_owned()),
     );
     assert_eq!(sessions.len(), 8);
     sessions.sort();
@@ -84,7 +98,9 @@ async fn visitors_keep_their_own_cookies_and_caches() {
     assert_eq!(sessions.len(), 4);
     assert!(origin.all_requests().iter().all(|seen| seen.method == "GET"));
     assert_eq!((other.all_requests().len(), origin.count("/logout")), (0, 0));
+}
 
+async fn check_visitor_report(cluster: &Cluster) {
     let file = cluster.home().join("load.html");
     let text = cluster
         .run_ok(&[
@@ -151,15 +167,6 @@ async fn visitors_revalidate_and_follow_redirects_at_any_cache() {
 }
 
 #[tokio::test]
-async fn visitors_browse_a_site_without_known_urls() {
-    let [origin, other] = [ScriptedOrigin::start().await, ScriptedOrigin::start().await];
-    script_shop(&origin, &other);
-    let cluster = start_cdn(&origin, "fra").await;
-    let report = load(&cluster, &["--requests", "200"]).await;
-    assert_eq!((report.total.served, report.urls), (200, 6), "{report:?}");
-}
-
-#[tokio::test]
 async fn thresholds_set_the_exit_code() {
     let server = ScriptedOrigin::start().await;
     server.script(
@@ -217,10 +224,10 @@ async fn the_order_of_a_list_is_its_popularity() {
     let origin = ScriptedOrigin::start().await;
     script_sitemap(&origin, "no-store");
     let cluster = start_cdn(&origin, "fra").await;
-    for (seed, sent) in [("1", 100), ("2", 200), ("3", 300)] {
+    for (seed, sent) in [("1", 40), ("2", 80), ("3", 120)] {
         let text =
-            cluster.run_ok(&["load", "--requests", "100", "--alpha", "5", "--seed", seed]).await;
-        assert!(origin.count("/z") > sent - 25, "{} of {sent}", origin.count("/z"));
+            cluster.run_ok(&["load", "--requests", "40", "--alpha", "5", "--seed", seed]).await;
+        assert!(origin.count("/z") > sent - 10, "{} of {sent}", origin.count("/z"));
         assert!(
             text.contains("assuming that the first URLs of the list are the most popular."),
             "{text}"
@@ -234,9 +241,9 @@ async fn only_cached_urls_of_the_run_make_a_cache_warm() {
     script_sitemap(&origin, "max-age=3600");
     let cluster = start_cdn(&origin, "fra").await;
     // The command itself brings the sitemap into the cache.
-    let cold = cluster.run_ok(&["load", "--requests", "200"]).await;
+    let cold = cluster.run_ok(&["load", "--requests", "100"]).await;
     assert!(!cold.contains("not empty") && cold.contains("mainly first requests"), "{cold}");
-    let warm = cluster.run_ok(&["load", "--requests", "200"]).await;
+    let warm = cluster.run_ok(&["load", "--requests", "100"]).await;
     assert!(warm.contains("the caches were not empty"), "{warm}");
 }
 

@@ -13,15 +13,13 @@ use futures_util::future::join_all;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use crate::logins::application::{Application, FRAMEWORKS, serve_applications};
 use crate::logins::visit::{Observation, PHASES, Phase, SCRIPT, Visit};
-
-/// Each framework twice with sessions, and twice with API keys.
-const APPLICATIONS: usize = 4 * FRAMEWORKS.len();
 
 /// Timeouts that a stall of the machine does not reach. They have no effect on caching.
 const ORIGIN_SETTINGS: &str = "connect_timeout = '1m'\nqueue_timeout = '1m'";
@@ -31,7 +29,9 @@ const ORIGIN_SETTINGS: &str = "connect_timeout = '1m'\nqueue_timeout = '1m'";
 async fn play_visits(seed: u64, origin: &ScriptedOrigin, url: &str) -> Vec<Visit> {
     let mut rng = StdRng::seed_from_u64(seed);
     let generate = |number| Arc::new(Application::generate(&mut rng, number));
-    let applications = Vec::from_iter((0..APPLICATIONS).map(generate));
+    // Each framework comes with sessions and with API keys: once, or twice at full size.
+    let count = choose_size(2, 4) * FRAMEWORKS.len();
+    let applications = Vec::from_iter((0..count).map(generate));
     serve_applications(origin, applications.clone());
     let start = |application| Visit::new(application, url, StdRng::from_rng(&mut rng));
     let mut visits = Vec::from_iter(applications.into_iter().map(start));

@@ -6,21 +6,20 @@ use std::fs;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-
-const RESPONSES: usize = 8_000;
-/// Stored first, so that one-time allocations do not count.
-const FIRST: usize = 3_000;
+use meridian_tests::size::choose_size;
 
 /// Small responses, for which head and overhead dominate.
 #[tokio::test]
 async fn memory_matches_the_stores_count() {
+    // The first responses are not measured, so that one-time allocations do not count.
+    let (first, responses) = choose_size((750, 2_000), (3_000, 8_000));
     let origin = ScriptedOrigin::start().await;
-    for n in 0..FIRST + RESPONSES {
+    for n in 0..first + responses {
         let answer = ok(vec![b'x'; 512]).header("cache-control", "max-age=600");
         origin.script(&format!("/{n}"), answer.header("content-type", "text/plain"));
     }
     // Small, so that these tables of fixed size are full after the first responses.
-    let traffic = toml::from_str("remembered = 1000\ntop = 8").unwrap();
+    let traffic = toml::from_str("remembered = 250\ntop = 8").unwrap();
     let mut edge = EdgeProcess::start(&origin, |edge| edge.traffic = Some(traffic)).await;
     let mut client = Client::http1(edge.url()).await.unwrap();
     let pid = edge.process().pid();
@@ -30,8 +29,8 @@ async fn memory_matches_the_stores_count() {
         line.trim().trim_end_matches(" kB").parse::<f64>().unwrap() * 1024.0
     };
     let mut before = (0.0, 0.0);
-    for n in 0..FIRST + RESPONSES {
-        if n == FIRST {
+    for n in 0..first + responses {
+        if n == first {
             before = (resident(), edge.metric("edge_store_bytes").await);
         }
         assert_eq!(client.get_path(&format!("/{n}")).await.status, 200);
@@ -39,6 +38,10 @@ async fn memory_matches_the_stores_count() {
     let took = resident() - before.0;
     let counted = edge.metric("edge_store_bytes").await - before.1;
     let share = took / counted;
-    println!("{} bytes each, {} counted", took / RESPONSES as f64, counted / RESPONSES as f64);
+    println!(
+        "{} bytes each, {} counted",
+        took / f64::from(responses),
+        counted / f64::from(responses)
+    );
     assert!((0.85..1.2).contains(&share), "{took} bytes for {counted}");
 }

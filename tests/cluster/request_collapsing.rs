@@ -1,7 +1,7 @@
 //! Many clients request one uncached object: one fetch.
 
 use meridian_tests::client::{Client, metric};
-use meridian_tests::cluster::Cluster;
+use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tokio::task::JoinSet;
@@ -17,12 +17,11 @@ async fn five_hundred_misses_cost_one_origin_request() {
         "/herd.bin",
         ok(body.clone()).header("cache-control", "max-age=600").wait_for(&gate),
     );
-    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra"]).await;
+    let edge = EdgeProcess::start(&origin, |_| {}).await;
 
-    let edge = cluster.edge("fra");
     let mut clients = JoinSet::new();
     for _ in 0..CLIENTS {
-        let url = format!("{}/herd.bin", edge.url);
+        let url = format!("{}/herd.bin", edge.url());
         clients.spawn(async move { Client::get(&url).await });
     }
     eventually("all clients wait", WAIT_TIMEOUT, async || {

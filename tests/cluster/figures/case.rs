@@ -3,6 +3,7 @@
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::origin::ScriptedOrigin;
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -41,11 +42,12 @@ enum Cut {
 
 impl Case {
     /// With any seed, the first three have a shield, two edges in a region, both drains and two cuts.
+    /// Only the full size has a third region, or a second edge where the drain does not need one.
     pub(super) fn generate(seed: u64, number: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed.wrapping_mul(1_000_003).wrapping_add(number));
         let kind = number % 3;
-        let regions = &REGIONS[..random.random_range(2..=3)];
-        let edges = if kind == 1 { 2 } else { random.random_range(1..=2) };
+        let regions = &REGIONS[..random.random_range(2..=choose_size(2, 3))];
+        let edges = if kind == 1 { 2 } else { random.random_range(1..=choose_size(1, 2)) };
         let any = *regions.choose(&mut random).unwrap();
         let remote = *regions[1..].choose(&mut random).unwrap();
         let mut shield = random.random_bool(0.6).then(|| *regions.choose(&mut random).unwrap());
@@ -58,7 +60,7 @@ impl Case {
             _ => (Drain::Region(remote), Some(Cut::Everything(remote))),
         };
         let drain = (kind == 2 || number < 3 || random.random_bool(0.6)).then_some(drain);
-        let has_region_cache = edges > 1 && random.random_bool(0.7);
+        let has_region_cache = edges > 1 && (number == 1 || random.random_bool(0.7));
         Self { regions, edges, has_region_cache, shield, drain, cut, seed: random.random() }
     }
 

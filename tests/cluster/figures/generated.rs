@@ -1,7 +1,7 @@
 //! Sends known traffic through generated clusters, and compares every figure with its counts.
 //!
 //! `MERIDIAN_FUZZ_SEED` selects other clusters, `MERIDIAN_FUZZ_CASES` their number, and
-//! `MERIDIAN_FUZZ_CASE` a single one.
+//! `MERIDIAN_FUZZ_CASE` a single one. A cluster of the full size also needs `MERIDIAN_TEST_FULL_SIZE`.
 
 use std::collections::BTreeMap;
 use std::env;

@@ -8,6 +8,7 @@ use meridian_tests::cluster::Cluster;
 use meridian_tests::init_cluster::InitCluster;
 use meridian_tests::origin::{Script, ScriptedOrigin, ok, status};
 use meridian_tests::process::{Process, ProcessOutput};
+use meridian_tests::size::choose_size;
 use serde_json::Value;
 
 use crate::figures::case::wait_for_drain;
@@ -174,8 +175,10 @@ async fn thresholds_give_one_verdict_for_a_cold_and_a_warm_cache() {
     let links = String::from_iter((0..200).map(|number| format!("<a href=/{number}>a</a>")));
     origin.script_default(page(&links).header("cache-control", "public, max-age=3600"));
     let cluster = Cluster::start(&[&origin.url(), "--regions", "iad,fra"]).await;
-    // The manual's example.
-    let line = "load --visitors 20 --min-hits 80% --max-errors 0% --max-p99 10s --json";
+    // At full size, this is the manual's example.
+    let visitors = choose_size(4, 20);
+    let line =
+        format!("load --visitors {visitors} --min-hits 80% --max-errors 0% --max-p99 10s --json");
     let words = Vec::from_iter(line.split(' '));
 
     for cache in ["cold", "warm"] {

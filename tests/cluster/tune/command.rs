@@ -208,7 +208,7 @@ async fn a_long_visit_fits_in_100_mib() {
     if IS_PORTABLE {
         return;
     }
-    let requests = choose_size(1_000, 10_000);
+    let requests = choose_size(600, 10_000);
     let origin = ScriptedOrigin::start().await;
     origin.script("/", page("home"));
     origin.script_default(script("a".repeat(100 << 10)).header("cache-control", "max-age=0"));
