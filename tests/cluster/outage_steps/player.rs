@@ -11,6 +11,7 @@ use meridian_tests::client::Client;
 use meridian_tests::control::Control;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
 use meridian_tests::process::wait_for_exits;
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, pause, scaled};
 use serde_json::json;
 
@@ -53,13 +54,13 @@ pub(super) async fn play_case(case: &Case) -> Result<(), String> {
     for (number, step) in (1..).zip(&case.steps) {
         player.take_step_with_client(*step).await;
         player.report_violations(&format!("during step {number}, {step:?}"))?;
-        player.visit_edges(|page| page.is_busy() || !page.is_available()).await;
+        player.share_visit(number, Page::is_busy).await;
         player.report_violations(&format!("after step {number}, {step:?}"))?;
     }
     if case.setup.shields > 0 {
         player.take_step(Step::Start(Id::Remote(1))).await;
     }
-    player.visit_edges(|_| true).await;
+    player.share_visit(0, |_| true).await;
     player.report_violations("at the end")
 }
 
@@ -116,6 +117,21 @@ impl Player {
     pub(super) async fn visit_edges(&self, select: impl Fn(&Page) -> bool) {
         for (id, _) in self.nodes.list_entrances() {
             self.visit_edge(id, &select).await;
+        }
+    }
+
+    /// Requests the removed pages at every edge. In a small run, the edges of the first region
+    /// share the selected pages, differently in each `round`.
+    async fn share_visit(&self, round: usize, select: impl Fn(&Page) -> bool) {
+        let entrances = self.nodes.list_entrances();
+        let sharing = entrances.iter().filter(|(id, _)| matches!(id, Id::Edge(_))).count();
+        for (position, (id, _)) in entrances.iter().enumerate() {
+            let gets_all = choose_size(matches!(id, Id::Remote(_)), true);
+            let is_assigned = |page: &Page| {
+                gets_all || (round + page.group + page.kind as usize) % sharing == position
+            };
+            self.visit_edge(*id, |page| !page.is_available() || select(page) && is_assigned(page))
+                .await;
         }
     }
 
