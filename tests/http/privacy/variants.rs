@@ -1,8 +1,8 @@
 //! Broken variants: for each property, a wrong site or a faulty layer that the oracle must catch.
 //!
 //! Each variant replays a few cases that are known to catch it with the seed 1. If they do not, it
-//! searches, and prints the numbers that it has found (see them with `--nocapture`). Copy those
-//! without races into the variant.
+//! searches, and prints the numbers that it has found (see them with `--nocapture`). Copy a few
+//! into the variant, and prefer those without races.
 
 use meridian_tests::size::choose_size;
 
@@ -88,7 +88,12 @@ async fn catches_private_pages_in_memory_and_on_disk() {
         (Property::Provenance, "expired page"),
         (Property::Disk, "private"),
     ];
-    assert_caught(Sabotage { change_site, ..Sabotage::NONE }, &wanted, &[]).await;
+    assert_caught(
+        Sabotage { change_site, ..Sabotage::NONE },
+        &wanted,
+        &[15, 45, 61, 390, 556, 558],
+    )
+    .await;
 }
 
 /// The first edge is right, and the peer's own clients are not judged.
@@ -126,7 +131,7 @@ async fn catches_owners_that_share_personal_pages() {
             && !site.has_ttl_rule()
             && site.function.is_none()
     };
-    assert_caught(Sabotage { is_relevant, ..sabotage }, &wanted, &[]).await;
+    assert_caught(Sabotage { is_relevant, ..sabotage }, &wanted, &[418]).await;
 }
 
 #[tokio::test]
@@ -143,7 +148,7 @@ async fn an_owner_that_caches_private_pages_serves_no_other_edge() {
             && requests.any(|request| request.entrance == Entrance::Peer)
     };
     let (sabotage, wanted) = (Sabotage { is_relevant, ..sabotage }, [(Property::Disk, "private")]);
-    let mut report = assert_caught(sabotage, &wanted, &[]).await;
+    let mut report = assert_caught(sabotage, &wanted, &[24, 209, 418, 576]).await;
     if choose_size(false, true) {
         run_until(100, sabotage, &mut report, |_| true).await;
     }
@@ -160,7 +165,7 @@ async fn catches_sessions_that_pass_as_harmless() {
         site.harmless_cookie = Some("session");
     };
     let wanted = [(Property::Provenance, "for another user, by cookie")];
-    assert_caught(Sabotage { change_site, ..Sabotage::NONE }, &wanted, &[]).await;
+    assert_caught(Sabotage { change_site, ..Sabotage::NONE }, &wanted, &[45, 46]).await;
 }
 
 #[tokio::test]
@@ -179,7 +184,8 @@ async fn catches_personal_pages_that_claim_to_be_public() {
     };
     let wanted = ["without store_with_cookies", "for another user"];
     let wanted = wanted.map(|kind| (Property::Provenance, kind));
-    assert_caught(Sabotage { change_site, is_relevant, ..Sabotage::NONE }, &wanted, &[]).await;
+    assert_caught(Sabotage { change_site, is_relevant, ..Sabotage::NONE }, &wanted, &[60, 210])
+        .await;
 }
 
 #[tokio::test]
@@ -205,7 +211,12 @@ async fn catches_guessed_responses_for_users() {
         "failure of another client",
     ];
     let wanted = wanted.map(|kind| (Property::Provenance, kind));
-    assert_caught(Sabotage { change_site, is_relevant, ..Sabotage::NONE }, &wanted, &[]).await;
+    assert_caught(
+        Sabotage { change_site, is_relevant, ..Sabotage::NONE },
+        &wanted,
+        &[405, 975, 980, 1178, 1342, 1601, 1607],
+    )
+    .await;
 }
 
 /// A faulty cache that does not compare a guest's asset with the user's.
@@ -218,7 +229,7 @@ async fn catches_placeholders_that_a_user_has_cached() {
     };
     let is_relevant = |_: &Site, case: &Case| case.steps[0].page.is_static;
     let sabotage = Sabotage { change_site: simplify_site, layer, is_relevant, ..Sabotage::NONE };
-    assert_caught(sabotage, &[(Property::Provenance, "placeholder")], &[]).await;
+    assert_caught(sabotage, &[(Property::Provenance, "placeholder")], &[45, 418]).await;
 }
 
 #[tokio::test]
@@ -229,7 +240,7 @@ async fn catches_shared_responses_without_a_ttl() {
     };
     let is_relevant = |_: &Site, case: &Case| case.steps[0].page.cache_control == "no-cache";
     let sabotage = Sabotage { change_site, is_relevant, ..Sabotage::NONE };
-    assert_caught(sabotage, &[(Property::Provenance, "without a TTL")], &[]).await;
+    assert_caught(sabotage, &[(Property::Provenance, "without a TTL")], &[29, 241]).await;
 }
 
 #[tokio::test]
@@ -246,7 +257,12 @@ async fn catches_function_keys_without_the_user() {
         let is_relevant = |site: &Site, _: &Case| {
             site.function.as_ref().is_some_and(|function| function.style != "none")
         };
-        assert_caught(Sabotage { change_site, is_relevant, ..Sabotage::NONE }, &wanted, &[]).await;
+        assert_caught(
+            Sabotage { change_site, is_relevant, ..Sabotage::NONE },
+            &wanted,
+            &[162, 370, 374],
+        )
+        .await;
     }
 }
 
@@ -258,7 +274,7 @@ async fn catches_missing_access_rules() {
     };
     let wanted = ["basic_auth", "signed", "networks", "forward_auth", "guard"];
     let wanted = wanted.map(|kind| (Property::Access, kind));
-    assert_caught(Sabotage { change_site, ..Sabotage::NONE }, &wanted, &[]).await;
+    assert_caught(Sabotage { change_site, ..Sabotage::NONE }, &wanted, &[118, 133, 145, 177]).await;
 }
 
 #[tokio::test]
@@ -271,7 +287,7 @@ async fn catches_access_rules_that_miss_a_candidate() {
         site.function.is_none() && site.rules.iter().any(|rule| rule.feature == "candidate")
     };
     let sabotage = Sabotage { change_site, is_relevant, ..Sabotage::NONE };
-    assert_caught(sabotage, &[(Property::Access, "at the origin")], &[]).await;
+    assert_caught(sabotage, &[(Property::Access, "at the origin")], &[52, 78]).await;
 }
 
 #[tokio::test]
@@ -288,8 +304,12 @@ async fn catches_verdicts_that_are_reused_for_a_session() {
         }
     };
     let wanted = [(Property::Access, "forward_auth with a revoked badge")];
-    assert_caught(Sabotage { change_site: simplify_site, layer, ..Sabotage::NONE }, &wanted, &[])
-        .await;
+    assert_caught(
+        Sabotage { change_site: simplify_site, layer, ..Sabotage::NONE },
+        &wanted,
+        &[4, 5],
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -300,8 +320,12 @@ async fn catches_withdrawn_pages_that_replace_errors() {
         }
     };
     let wanted = [(Property::Withdrawal, "in an outage")];
-    assert_caught(Sabotage { change_site: simplify_site, layer, ..Sabotage::NONE }, &wanted, &[])
-        .await;
+    assert_caught(
+        Sabotage { change_site: simplify_site, layer, ..Sabotage::NONE },
+        &wanted,
+        &[265],
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -318,7 +342,8 @@ async fn catches_shared_and_lost_cookies() {
         let protections = [page.personal, page.login.map(|login| login.protection)];
         protections.contains(&Some(Protection::SetCookie)) && site.function.is_none()
     };
-    assert_caught(Sabotage { change_site, is_relevant, ..Sabotage::NONE }, &wanted, &[]).await;
+    assert_caught(Sabotage { change_site, is_relevant, ..Sabotage::NONE }, &wanted, &[344, 481])
+        .await;
 }
 
 #[tokio::test]
@@ -333,7 +358,12 @@ async fn catches_sites_without_outage_protection() {
             && site.remembers_failures
             && case.steps.iter().filter(|step| step.page.outage.is_some()).count() > 1
     };
-    assert_caught(Sabotage { change_site, is_relevant, ..Sabotage::NONE }, &wanted, &[]).await;
+    assert_caught(
+        Sabotage { change_site, is_relevant, ..Sabotage::NONE },
+        &wanted,
+        &[41, 993, 1441, 1445],
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -348,7 +378,7 @@ async fn catches_cached_rehearsals() {
     assert_caught(
         Sabotage { change_site: simplify_site, layer, is_relevant, ..Sabotage::NONE },
         &wanted,
-        &[],
+        &[29, 390],
     )
     .await;
 }
