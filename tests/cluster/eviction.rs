@@ -5,9 +5,9 @@ use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
 
-const IMAGES: usize = 5;
+const IMAGES: usize = 10;
 /// URLs that do not exist: together as large as the store.
-const MISSING: usize = 500;
+const MISSING: usize = 1_000;
 
 #[tokio::test]
 async fn requests_for_missing_urls_leave_popular_images_stored() {
@@ -22,8 +22,8 @@ async fn requests_for_missing_urls_leave_popular_images_stored() {
         origin.script(&format!("/missing/{n}"), missing);
     }
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.cache.capacity = ByteSize::kib(512);
-        edge.cache.max_body = ByteSize::kib(256);
+        edge.cache.capacity = ByteSize::mib(1);
+        edge.cache.max_body = ByteSize::kib(512);
     })
     .await;
     let mut client = Client::http1(edge.url()).await.unwrap();
