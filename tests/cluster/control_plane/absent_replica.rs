@@ -62,23 +62,12 @@ async fn wait_for_quorum(cluster: &InitCluster) {
 async fn callers_pass_an_absent_replica_and_the_others_report_their_quorum() {
     let mut cluster = start_cluster().await;
     check_wait_to_stop(&mut cluster).await;
-    check_nodes_with_a_silent_replica(&mut cluster).await;
-    check_commands_with_a_silent_replica(&mut cluster).await;
+    check_callers_of_a_silent_replica(&mut cluster).await;
     check_quorum_reports(&mut cluster).await;
 }
 
-async fn check_commands_with_a_silent_replica(cluster: &mut InitCluster) {
-    wait_for_quorum(cluster).await;
-    // A new edge follows the first replica again.
-    cluster.node_mut("fra-1").start().await;
-    cluster.wait_for_state("fra-1", &["healthy"]).await;
-    let _frozen = freeze_first_replica(cluster).await;
-    cluster.run_json(&["config", "put", "notes/a", "1"]).await; // has no idempotency key
-    cluster.run_json(&["purge", "--all", "--wait", "effective", "--timeout", "30s"]).await;
-}
-
-/// Leaves the edge stopped.
-async fn check_nodes_with_a_silent_replica(cluster: &mut InitCluster) {
+/// The edge must still follow the first replica, with which it joined. It is stopped afterwards.
+async fn check_callers_of_a_silent_replica(cluster: &mut InitCluster) {
     let origin = ScriptedOrigin::start().await;
     origin.script_default(ok("page"));
     wait_for_quorum(cluster).await;
@@ -97,6 +86,9 @@ async fn check_nodes_with_a_silent_replica(cluster: &mut InitCluster) {
     // Only a replica knows that the token of the edges may not purge.
     assert!(relayed.text().contains("needs the scope purge"), "{relayed:?}");
     assert_eq!(cluster.node(&front).get("/").await.text(), "page");
+
+    cluster.run_json(&["config", "put", "notes/a", "1"]).await; // has no idempotency key
+    cluster.run_json(&["purge", "--all", "--wait", "effective", "--timeout", "30s"]).await;
 
     cluster.node_mut("fra-1").stop(Signal::TERM).await;
     let listed = connect_to(cluster, "control-2").call(Method::GET, "/v1/edges", &[], "").await;
