@@ -24,7 +24,7 @@
 //!
 //! | variable | meaning |
 //! | --- | --- |
-//! | `MERIDIAN_FUZZ_CASES` | the min number of cases; default [`CASES`] |
+//! | `MERIDIAN_FUZZ_CASES` | the min number of cases; default [`CASES`] at full size, else half of those |
 //! | `MERIDIAN_FUZZ_SEED` | other sites and cases; default 1 |
 //! | `MERIDIAN_FUZZ_CASE` | runs only the case with this number, and prints its transcript |
 //! | `MERIDIAN_FUZZ_LIST` | if set, prints all failing cases, and a transcript for each kind |
@@ -58,10 +58,12 @@ mod url;
 mod variants;
 mod world;
 
+use meridian_tests::size::choose_size;
+
 use crate::privacy::report::Report;
 use crate::privacy::run::{Sabotage, create_report, read_setting, replay_cases, run_until};
 
-/// Cases of a default run.
+/// The min number of cases at full size.
 const CASES: u64 = 400;
 
 #[tokio::test]
@@ -72,9 +74,15 @@ async fn generated_cases_keep_all_properties() {
         assert!(!report.has_violations(), "{report}");
         return println!("{}", report.first_transcript);
     }
-    let cases = read_setting("MERIDIAN_FUZZ_CASES").unwrap_or(CASES);
+    // The sample has the same sites and tiers, with every second case.
+    let sample =
+        Sabotage { is_relevant: |_, case| case.number.is_multiple_of(2), ..Sabotage::NONE };
+    let (cases, selection) = match read_setting("MERIDIAN_FUZZ_CASES") {
+        Some(cases) => (cases, Sabotage::NONE),
+        None => choose_size((CASES / 2, sample), (CASES, Sabotage::NONE)),
+    };
     let is_complete = |report: &Report| report.has_violations() || report.list_missing().is_empty();
-    run_until(cases, Sabotage::NONE, &mut report, is_complete).await;
+    run_until(cases, selection, &mut report, is_complete).await;
     assert!(!report.has_violations(), "{report}");
     assert!(is_complete(&report), "never occurred: {:?}\n{report}", report.list_missing());
     println!("{report}");
