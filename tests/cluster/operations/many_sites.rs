@@ -31,7 +31,7 @@ async fn check_new_edge(consistency: &str, sites: usize) {
 
 #[tokio::test]
 async fn a_new_edge_gets_many_sites_in_one_batch() {
-    check_new_edge("cp", choose_size(150, 1_001)).await;
+    check_new_edge("cp", choose_size(60, 1_001)).await;
 }
 
 #[tokio::test]

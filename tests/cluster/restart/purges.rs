@@ -77,18 +77,24 @@ fn rounds(host: &str) -> Vec<(Vec<Value>, EffectOn)> {
 
 #[tokio::test]
 async fn what_was_purged_is_never_answered_from_the_disk() {
+    // After the narrow purges the pages differ, so a hard purge of all of them must follow.
+    check_purges(When::Before, &[0, 1, 2, 3, 4]).await;
+    check_purges(When::Away, &[0, 1, 4]).await;
+    check_purges(When::Back, &[0, 3, 2]).await;
+}
+
+#[tokio::test]
+async fn own_invalidations_and_changed_keys_outlast_a_kill() {
     let mut world = World::direct().await;
     world.be_patient("fra-1");
-    // After the narrow purges the pages differ, so a hard purge of all of them must follow.
-    check_purges(&mut world, When::Before, &[0, 1, 2, 3, 4]).await;
-    check_purges(&mut world, When::Away, &[0, 1, 4]).await;
-    check_purges(&mut world, When::Back, &[0, 3, 2]).await;
     check_own_invalidations(&mut world).await;
     check_changed_cache_keys(&mut world).await;
 }
 
 /// Plays the rounds with the numbers in `sample`, or all of them at full size.
-async fn check_purges(world: &mut World, when: When, sample: &[usize]) {
+async fn check_purges(when: When, sample: &[usize]) {
+    let mut world = World::direct().await;
+    world.be_patient("fra-1");
     for (path, fields) in PAGES {
         world.offer(path, Conditions::Hold, fields);
     }
@@ -101,7 +107,7 @@ async fn check_purges(world: &mut World, when: When, sample: &[usize]) {
         let old = edge.get("/hard/none").await.text().to_owned();
         let new = world.change();
         if when == When::Before {
-            purge(world, orders).await;
+            purge(&world, orders).await;
         }
         let away = world.kill("fra-1").await;
         let killed = away.killed.clone();
@@ -114,10 +120,10 @@ async fn check_purges(world: &mut World, when: When, sample: &[usize]) {
         loaded(&edge).await;
         if when == When::Back {
             world.cluster.wait_for_restart(&killed).await;
-            purge(world, orders).await;
+            purge(&world, orders).await;
         }
         for (path, _) in PAGES {
-            check(world, &edge, path, effect(path), &old, &new, orders).await;
+            check(&world, &edge, path, effect(path), &old, &new, orders).await;
         }
         edge = world.cluster.wait_for_restart(&killed).await;
     }
