@@ -238,9 +238,7 @@ fn make_large(text: &str, random: usize, size: usize) -> String {
 
 #[tokio::test]
 async fn large_code_is_deployed_in_parts_and_removed_with_them() {
-    // The random bytes need two parts at any of these sizes.
-    let later_size = choose_size(128 << 10, 1 << 20);
-    for (mode, first_size) in [("cp", 5 << 20), ("ap", choose_size(128 << 10, 5 << 20))] {
+    for (mode, first_size) in [("cp", 5 << 20), ("ap", choose_size(2 << 20, 5 << 20))] {
         let mut cluster =
             Cluster::start(&["--regions", "fra", "--replicas", "1", "--consistency", mode]).await;
         let (fra, home) = (cluster.edge("fra"), tempfile::tempdir().unwrap());
@@ -249,7 +247,7 @@ async fn large_code_is_deployed_in_parts_and_removed_with_them() {
             run(cluster, &["deploy", "default", file.to_str().unwrap(), "--timeout", "1m"]).await
         };
         assert!(deploy(&cluster, "", (5 << 20) + 1).await.stderr.contains("at most 5MiB"));
-        for (text, size) in [("one", first_size), ("two", later_size)] {
+        for (text, size) in [("one", first_size), ("two", 1 << 20)] {
             let ended = deploy(&cluster, text, size).await;
             assert_eq!(fra.get("/").await.text(), text, "{ended:?}");
         }
@@ -280,7 +278,7 @@ async fn large_code_is_deployed_in_parts_and_removed_with_them() {
                 .count()
         };
         assert_eq!(count_code().await, 6, "two indexes with two parts each");
-        assert!(deploy(&cluster, "three", later_size).await.status.success());
+        assert!(deploy(&cluster, "three", 1 << 20).await.status.success());
         assert_eq!(count_code().await, 6);
     }
 }

@@ -253,7 +253,8 @@ async fn isolated_regions_serve_stored_responses() {
 
 #[tokio::test]
 async fn nodes_recover_from_restarts_freezes_and_packet_loss() {
-    let mut cluster = Cluster::start(&[]).await;
+    let site = Site::small();
+    let mut cluster = Cluster::start(&[site.argument()]).await;
     check_restart(&mut cluster).await;
     check_freeze_and_loss(&cluster).await;
 }
@@ -372,5 +373,5 @@ async fn check_freeze_and_loss(cluster: &Cluster) {
     assert_eq!(order(cluster, "heal").await.stdout, "All links are restored.\n");
     assert!(!order(cluster, "show").await.stdout.contains("loss"));
     wait_for_frozen(Value::Array(Vec::new())).await;
-    assert_eq!(cluster.edge("fra").get("/").await.status, 200);
+    assert_eq!(cluster.edge("fra").get("/img/all.png").await.status, 200);
 }
