@@ -7,7 +7,6 @@ use meridian_tests::edge::{ClientProtocol, EdgeProcess};
 use meridian_tests::front::FrontProcess;
 use meridian_tests::origin::{ReceivedRequest, Script, ScriptedOrigin, ok};
 use meridian_tests::size::choose_size;
-use meridian_tests::size::choose_size;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
