@@ -231,9 +231,9 @@ pub struct Breaker {
     /// close.
     /// Range: 1 to 1000.
     pub probes: NonZeroU32,
-    /// A probe without a response after this time has failed.
-    /// Default: 5s with `slow_share`. Otherwise a probe may take as long as any request, and
-    /// another one starts after 5s.
+    /// A probe without a response after this time has failed. If it has no such limit, another
+    /// one starts after 5s.
+    /// Default: 5s with `slow_share`, and otherwise as long as any request.
     /// Range: 10ms to 1h.
     /// Example: `"5s"`
     pub probe_timeout: Option<HumanDuration>,

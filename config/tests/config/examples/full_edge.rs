@@ -184,7 +184,7 @@ pub(crate) fn full_upstream() -> Upstream {
             wait_for_restart: Some(HumanDuration::secs(1)),
             ..Retry::default()
         },
-        breaker: Breaker { enabled: Some(true), refuse_after_errors: true, ..Breaker::default() },
+        breaker: Breaker { enabled: Some(true), refuse_after_errors: true, slow_share: Some(Ratio::new(0.5)), probe_timeout: Some(HumanDuration::secs(2)), ..Breaker::default() },
         health: resilience::Health {
             path: Some("/".to_owned()),
             host: Some("h".parse().unwrap()),
