@@ -24,10 +24,10 @@ impl Visitor {
     pub const UNKNOWN: Self =
         Self { address: None, country: None, is_behind_balancer: false, request_id: [0; 16] };
 
-    /// The [`STRANGER`], who has no country, with this request ID.
+    /// The [`STRANGER`] in this country, which may be part of the cache key.
     #[must_use]
     pub fn to_stranger(self) -> Self {
-        Self { address: Some(STRANGER), request_id: self.request_id, ..Self::UNKNOWN }
+        Self { address: Some(STRANGER), is_behind_balancer: false, ..self }
     }
 
     /// Formats the visitor as a header value for a shield. `None`: the address is unknown.
