@@ -21,15 +21,9 @@ pub(crate) fn in_text(text: &Text) -> Vec<Breach> {
 /// Words that code may not contain; comments and strings may.
 pub(crate) fn in_code(source: &Source) -> Vec<Breach> {
     let mut found = Vec::new();
-    // Tokens are slow to make, and few files have any of the words.
-    let words = ["ignore", "should_panic", "todo", "unimplemented", "dead_code"];
-    if words.iter().any(|word| source.text.contains(word)) {
-        scan(&source.path, source.syntax.to_token_stream(), &mut found);
-    }
+    scan(&source.path, source.syntax.to_token_stream(), &mut found);
     let mut sleeps = Sleeps { path: &source.path, in_test: is_test_file(&source.path), found };
-    if source.text.contains("sleep") {
-        sleeps.visit_file(&source.syntax);
-    }
+    sleeps.visit_file(&source.syntax);
     sleeps.found.sort_by_key(|breach| breach.line);
     sleeps.found
 }
