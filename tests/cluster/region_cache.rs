@@ -107,16 +107,6 @@ async fn three_edges_act_as_one_cache_until_an_owner_dies() {
     check_errors_after_dead_owner(&region).await;
 }
 
-#[tokio::test]
-async fn responses_follow_their_owner_and_a_failed_owner_costs_no_request() {
-    let region = Region::start().await;
-    check_copy_of_popular_url(&region).await;
-    handover::check_anonymous_variants(&region).await;
-    handover::check_returning_owner(&region).await;
-    handover::check_moved_responses(&region).await;
-    check_frozen_and_killed_owner(&region).await;
-}
-
 /// A URL costs one origin request, and a request counts once.
 async fn check_origin_requests_and_counters(region: &Region) {
     let before = region.count_requests().await;

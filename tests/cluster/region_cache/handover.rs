@@ -9,7 +9,10 @@ use meridian_tests::process::freeze;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
-use super::{Region, is_local_hit, make_hot_copy, post, public};
+use super::{
+    Region, check_copy_of_popular_url, check_frozen_and_killed_owner, is_local_hit, make_hot_copy,
+    post, public,
+};
 
 impl Region {
     /// Sets the intent of `edge`, and waits until all responses have moved.
@@ -33,7 +36,7 @@ impl Region {
 }
 
 /// A moved response answers like the original.
-pub(super) async fn check_moved_responses(region: &Region) {
+async fn check_moved_responses(region: &Region) {
     let [former, other] = [0, 1].map(|index| &region.edges[index]);
     let text = public(&"text ".repeat(1_000)).header("content-type", "text/html");
     let rows: [(Script, &[(&str, &str)]); 6] = [
@@ -78,7 +81,7 @@ pub(super) async fn check_moved_responses(region: &Region) {
 }
 
 /// Only anonymous variants move.
-pub(super) async fn check_anonymous_variants(region: &Region) {
+async fn check_anonymous_variants(region: &Region) {
     let [former, next, _] = region.rank("/page");
     region.origin.script("/page", public("page").header("vary", "cookie"));
     let log_in = async |edge: &Node| {
@@ -94,7 +97,7 @@ pub(super) async fn check_anonymous_variants(region: &Region) {
 }
 
 /// A returning owner learns what has happened to its pages.
-pub(super) async fn check_returning_owner(region: &Region) {
+async fn check_returning_owner(region: &Region) {
     let former = &region.edges[0];
     let paths: Vec<_> = region.list_paths("returning", former).take(3).collect();
     let [posted, edited, kept] = &paths[..] else { unreachable!() };
@@ -223,4 +226,14 @@ async fn siblings_drop_a_page_that_was_deleted_before_a_fallback_origin() {
         let is_gone = async || (holder.get(path).await.text() != "page").then_some(());
         eventually(format!("the copy of {path} is gone"), WAIT_TIMEOUT, is_gone).await;
     }
+}
+
+#[tokio::test]
+async fn responses_follow_their_owner_and_a_failed_owner_costs_no_request() {
+    let region = Region::start().await;
+    check_copy_of_popular_url(&region).await;
+    check_anonymous_variants(&region).await;
+    check_returning_owner(&region).await;
+    check_moved_responses(&region).await;
+    check_frozen_and_killed_owner(&region).await;
 }
