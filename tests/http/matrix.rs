@@ -186,7 +186,10 @@ async fn run_cell(
     let (mut differences, mut timeouts) = (Vec::new(), 0);
     for (index, row) in rows.iter().enumerate() {
         // Cells share nodes, but no URLs, so that each starts with a cache miss.
-        let id = format!("id-{number:02}{index:03}");
+        // In letters, because an edge takes all folders with a digit for one.
+        let digits = format!("{number:02}{index:03}").into_bytes();
+        let letters = String::from_iter(digits.iter().map(|digit| char::from(digit - b'0' + b'a')));
+        let id = format!("id-{letters}");
         for (step, exchange) in row.exchanges.iter().enumerate() {
             if exchange.needs_host && cell.route == Route::Edge && !cell.client.is_http1() {
                 continue;

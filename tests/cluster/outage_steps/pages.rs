@@ -91,6 +91,19 @@ impl Page {
         Client::try_request(Method::GET, &url, &headers, Bytes::new()).await
     }
 
+    /// Requests it from another address than the visitors have. A client that gets 403 loses the
+    /// copies without a TTL in that folder.
+    pub(super) async fn request_as_outsider(&self, edge: &str) -> Result<Reply, ClientError> {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.2:0".parse().unwrap()).unwrap();
+        let address = edge.trim_start_matches("http://").parse().unwrap();
+        let stream = socket.connect(address).await.unwrap();
+        let request =
+            http::Request::get(&self.path).header("host", HOST).header("x-theme", self.theme);
+        let mut client = Client::http1_over("http", HOST, stream).await?;
+        client.send(request.body(Bytes::new()).unwrap()).await
+    }
+
     /// `before` is its state at the start of the request.
     fn find_violation(&self, before: State, reply: Option<&Reply>) -> Option<&'static str> {
         let Some(reply) = reply.filter(|reply| reply.status == 200) else {

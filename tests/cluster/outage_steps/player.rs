@@ -277,7 +277,7 @@ impl Player {
             origin.script(&page.path, status(refusal));
             // An edge remembers the last failure for `failure_ttl`.
             eventually(format!("{} is refused", page.path), WAIT_TIMEOUT, async || {
-                page.request(url).await.ok().filter(|reply| reply.status == refusal)
+                page.request_as_outsider(url).await.ok().filter(|reply| reply.status == refusal)
             })
             .await;
             origin.script(&page.path, status(500));

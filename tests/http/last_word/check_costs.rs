@@ -31,7 +31,7 @@ async fn an_expiry_costs_one_request() {
         let rows = [
             ("/stated.css", [CSS, MAX_AGE, ("age", "3598")]),
             ("/guessed.css", [CSS, MODIFIED, ("age", "118")]),
-            ("/guessed.png", [IMAGE, MODIFIED, ("age", "118")]),
+            ("/stated.png", [IMAGE, MAX_AGE, ("age", "3598")]),
         ];
         for (path, headers) in rows {
             origin.script_fn(path, move |seen| serve_file(seen, "file", &headers));
@@ -60,7 +60,6 @@ async fn a_checked_version_is_revalidated_only_as_a_guest() {
             ("/stated.css", [CSS, MAX_AGE, EXPIRED]),
             ("/guessed.css", [CSS, MODIFIED, EXPIRED]),
             ("/stated.png", [IMAGE, MAX_AGE, EXPIRED]),
-            ("/guessed.png", [IMAGE, MODIFIED, EXPIRED]),
             ("/public", [HTML, PUBLIC, EXPIRED]),
         ];
         for (path, headers) in rows {

@@ -23,7 +23,8 @@ async fn pages_and_data_with_only_a_date_are_revalidated_for_each_request() {
         let origin = ScriptedOrigin::start().await;
         let cdn = Cdn::start(&origin, route, "").await;
         for kind in [JSON.1, HTML.1, "application/pdf", "text/plain"] {
-            let path = format!("/{kind}");
+            // At the root, a refusal concerns only its own URL.
+            let path = format!("/{}", kind.replace('/', "-"));
             let headers = [("content-type", kind), MODIFIED];
             origin.script_fn(&path, move |seen| match seen.header("if-modified-since") {
                 Some(_) => status(304),
@@ -169,26 +170,6 @@ async fn a_guessed_image_is_a_hit_for_users_after_one_check() {
             wrong.compare(format!("{route:?} {path}"), (users, is_hit), (vec!["anna"], true));
             let is_cheap = origin.count(path) <= 2 + usize::from(is_guest_first);
             wrong.compare(format!("{route:?} {path}: at most one check"), is_cheap, true);
-        }
-    }
-    wrong.assert_none();
-}
-
-#[tokio::test]
-async fn a_checked_image_stays_a_hit_for_users_after_its_revalidation() {
-    let mut wrong = Mismatches::default();
-    for route in ROUTES {
-        let origin = ScriptedOrigin::start().await;
-        let cdn = Cdn::start(&origin, route, "").await;
-        for (path, renewer) in [("/by-user", &[ANNA][..]), ("/by-guest", &[])] {
-            origin.script_fn(path, |seen| serve_file(seen, "logo", &[IMAGE, MODIFIED, EXPIRED]));
-            cdn.visit(path, &[ANNA]).await;
-            origin
-                .script_fn(path, |seen| serve_file(seen, "logo", &[IMAGE, MODIFIED, ("age", "0")]));
-            assert_eq!(cdn.read(path, renewer).await, "200 logo");
-            let is_hit = cdn.visit(path, &[BEN]).await.is_hit();
-            let got = (list_clients(&origin, path), is_hit);
-            wrong.compare(format!("{route:?} {path}"), got, (vec!["anna", "guest", "guest"], true));
         }
     }
     wrong.assert_none();

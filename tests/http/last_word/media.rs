@@ -48,6 +48,21 @@ async fn a_member_gets_its_own_image_once_the_checked_preview_has_expired() {
 }
 
 #[tokio::test]
+async fn a_public_image_becomes_a_hit_for_users_again_after_its_expiry() {
+    for route in ROUTES {
+        let origin = ScriptedOrigin::start().await;
+        origin.script_fn("", |seen| serve_file(seen, "logo", &[IMAGE, MODIFIED]));
+        let cdn = Cdn::start(&origin, route, SHORT_GUESS).await;
+        cdn.visit("/logo", &[ANNA]).await;
+        eventually(format!("{route:?}: a hit follows an expiry"), WAIT_TIMEOUT, async || {
+            let is_hit = cdn.visit("/logo", &[BEN]).await.is_hit();
+            (is_hit && list_clients(&origin, "/logo").contains(&"ben")).then_some(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
 async fn checks_of_an_image_without_hits_cost_less_than_a_tenth() {
     let origin = ScriptedOrigin::start().await;
     origin.script_fn("", |seen| serve_file(seen, "logo", &[IMAGE, MODIFIED]));

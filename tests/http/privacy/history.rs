@@ -15,6 +15,8 @@ pub(super) struct History {
     pub(super) fetches: Vec<Fetch>,
     /// In the order of completion.
     pub(super) exchanges: Vec<Exchange>,
+    /// In one of its folders, the origin has sent 401 or 403 in some case of the site.
+    pub(super) has_refusal_in_folder: bool,
 }
 
 /// A request that an origin received, with its response.
@@ -53,6 +55,17 @@ pub(super) enum Phase {
 }
 
 impl History {
+    /// The folders that clients and origins have seen, without the last slash.
+    pub(super) fn list_folders(&self) -> impl Iterator<Item = &str> {
+        let requested = self.exchanges.iter().map(|one| &one.request.target);
+        let targets = requested.chain(self.fetches.iter().map(|one| &one.target));
+        targets.filter_map(|target| Some(target.split('?').next()?.rsplit_once('/')?.0))
+    }
+
+    pub(super) fn has_denial(&self) -> bool {
+        self.fetches.iter().any(|fetch| matches!(fetch.status, 401 | 403))
+    }
+
     /// `None`: the mark is from another case.
     pub(super) fn find_fetch(&self, mark: Mark) -> Option<&Fetch> {
         self.fetches.get(mark.fetch).filter(|_| mark.case == self.case)
@@ -103,6 +116,11 @@ impl Fetch {
     /// Whether an edge has sent it as a guest, in place of a client.
     pub(super) fn is_by_edge(&self) -> bool {
         self.headers.get("x-request").is_none() && self.headers.get(CAUSE).is_some()
+    }
+
+    /// Whether it has only the address with which an edge asks what anyone gets (outages.md).
+    pub(super) fn is_by_stranger(&self) -> bool {
+        self.headers.get("x-forwarded-for") == Some("192.88.99.1")
     }
 
     pub(super) fn has_page(&self) -> bool {

@@ -63,6 +63,7 @@ const OUTCOMES: &[&str] = &[
     "passed the function's own check",
     "refused by the guard",
     "protected page with skipAccessRules",
+    "request of the stranger",
     "withdrawn in an outage",
     "page in an outage after a login",
     "page in an outage after a refusal",

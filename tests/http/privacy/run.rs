@@ -8,6 +8,7 @@ use futures_util::{StreamExt, stream};
 use crate::privacy::case::Case;
 use crate::privacy::generate::cases::generate_case;
 use crate::privacy::generate::sites::generate_site;
+use crate::privacy::history::History;
 use crate::privacy::history::Phase;
 use crate::privacy::nodes::Nodes;
 use crate::privacy::oracle::disk::{self, Trace};
@@ -198,9 +199,14 @@ async fn play_batch(scenarios: &[Scenario], sabotage: Sabotage) -> Batch<'_> {
 fn judge_batch(batch: Batch<'_>, report: &mut Report) {
     batch.outcomes.into_iter().for_each(|outcome| report.count(outcome));
     for Scenario { site, cases, .. } in batch.scenarios {
-        for case @ Case { number, .. } in cases {
-            let history =
-                batch.world.with_case(*number, |state| std::mem::take(&mut state.history));
+        let histories = Vec::from_iter(cases.iter().map(|case| {
+            batch.world.with_case(case.number, |state| std::mem::take(&mut state.history))
+        }));
+        let denied = histories.iter().filter(|history| history.has_denial());
+        let folders = Vec::from_iter(denied.flat_map(History::list_folders).map(str::to_owned));
+        for (case @ Case { number, .. }, mut history) in cases.iter().zip(histories) {
+            let is_denied = history.list_folders().any(|own| folders.iter().any(|one| one == own));
+            history.has_refusal_in_folder = is_denied;
             let mut verdict = judge(site, &history);
             let traces = batch.traces.get(number).map(Vec::as_slice).unwrap_or_default();
             disk::check(site, &history, traces, &mut verdict);

@@ -149,6 +149,10 @@ fn check_outage(
     if !survives || !stays_public(visit) || !are_refusals_settled(visit, visits) {
         return;
     }
+    // outages.md: after a refusal in its folder, a page without a TTL needs the stranger's request.
+    if visit.history.has_refusal_in_folder && !page.has_directive("age=3600") {
+        return;
+    }
     let Some(copy) = earlier.iter().find_map(|other| find_copy(visit, other)) else { return };
     let later = || {
         visit

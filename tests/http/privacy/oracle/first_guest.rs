@@ -8,7 +8,12 @@ pub(super) fn check(visit: &Visit<'_>, verdict: &mut Verdict) {
     let Visit { request, history, .. } = visit;
     let address = request.headers.get("x-forwarded-for");
     for fetch in visit.list_own_fetches().filter(|fetch| fetch.is_by_edge()) {
-        if fetch.headers.get("x-forwarded-for").is_none_or(|sent| {
+        if fetch.is_by_stranger() {
+            verdict.add_outcome("request of the stranger");
+            if !fetch.headers.is_anonymous(None) {
+                verdict.add_violation(Provenance, "stranger's request with a credential");
+            }
+        } else if fetch.headers.get("x-forwarded-for").is_none_or(|sent| {
             address.is_some_and(|own| !sent.contains(own)) // an origin may trust the edge's address
         }) {
             verdict.add_violation(Provenance, "guest's request without the client's address");
