@@ -4,7 +4,7 @@ use meridian_config::control_loss::ControlLoss;
 use meridian_config::units::HumanDuration;
 use meridian_tests::client::Client;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
-use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, timer};
 
 use crate::access::mismatches::Mismatches;
 use crate::caching::origin_file::{File, bytes};
@@ -123,7 +123,7 @@ async fn slices_obey_the_limit_on_control_lag() {
     let Followed { origin, replica, edge, home: _home } = followed(|edge| {
         enable_slices(edge);
         edge.site[0].control_loss = ControlLoss::Revalidate;
-        edge.site[0].max_control_lag = HumanDuration::millis(500);
+        edge.site[0].max_control_lag = timer(5_000); // an edge that lags caches no slices
         edge.site[0].failure_ttl = Some(HumanDuration::secs(0));
         edge.origin[0].breaker.enabled = Some(false);
     })
