@@ -321,6 +321,7 @@ impl<'a> Miss<'a> {
     }
 
     fn join_or_lead(&mut self) -> CollapseRole {
+        self.record_media_request();
         // One user's fetch of a guest's image starts the guest check for all.
         if self.tried.is_empty() && self.has_unproven_asset() {
             let role = self.join_or_lead_as(&self.key.subkey("users"));

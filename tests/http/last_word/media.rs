@@ -4,8 +4,8 @@ use meridian_tests::origin::{ReceivedRequest, Script, ScriptedOrigin, ok, status
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use super::fixtures::{
-    ANNA, BEN, Cdn, IMAGE, MODIFIED, ROUTES, Route, add_headers, list_clients, name_client,
-    serve_file,
+    ANNA, BEN, Cdn, EXPIRED, IMAGE, MODIFIED, ROUTES, Route, add_headers, list_clients,
+    name_client, serve_file,
 };
 
 const SHORT_GUESS: &str = "heuristic_max = '1s'";
@@ -72,4 +72,20 @@ async fn checks_of_an_image_without_hits_cost_less_than_a_tenth() {
     }
     let clients = list_clients(&origin, "/logo");
     assert!(clients.contains(&"guest") && clients.len() <= 35, "{clients:?}");
+}
+
+#[tokio::test]
+async fn a_user_after_a_lone_guest_costs_no_check() {
+    let origin = ScriptedOrigin::start().await;
+    let expiring = [IMAGE, MODIFIED, ("age", "117")];
+    origin.script_fn("", move |seen| serve_file(seen, "logo", &expiring));
+    let cdn = Cdn::start(&origin, Route::Direct, "").await;
+    cdn.visit("/logo", &[ANNA]).await;
+    origin.script_fn("", |seen| serve_file(seen, "logo", &[IMAGE, MODIFIED, EXPIRED]));
+    eventually("the copy has expired", WAIT_TIMEOUT, async || {
+        (!cdn.visit("/logo", &[]).await.is_hit()).then_some(())
+    })
+    .await;
+    cdn.visit("/logo", &[BEN]).await;
+    assert_eq!(list_clients(&origin, "/logo"), ["anna", "guest", "guest", "ben"]);
 }

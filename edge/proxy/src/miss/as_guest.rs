@@ -16,6 +16,19 @@ use crate::site::guest_checks::Pending;
 use crate::state::request_context::RequestContext;
 
 impl Miss<'_> {
+    /// Records whether a guest check of this image, audio or video would have paid.
+    pub(super) fn record_media_request(&self) {
+        let Self { context, key, forward, .. } = self;
+        let old = forward.validate.as_ref().or(forward.stale.as_ref());
+        let Some(old) = old.filter(|old| old.head().is_guessed_media()) else { return };
+        let checks = &context.core.edge.media_checks;
+        if old.head().ttl(context.core.now()) > 0 {
+            checks.record_use(key.as_str());
+        } else if context.identity().is_anonymous() {
+            checks.record_renewal(key.as_str());
+        }
+    }
+
     /// Waits for a guest check, and returns the response that it has cached.
     pub(super) async fn wait_for_check(&mut self, mut check: Pending) -> Option<Response<Body>> {
         self.context.core.edge.media_checks.record_use(self.key.as_str());

@@ -45,12 +45,21 @@ impl MediaChecks {
 
     /// Records that a copy of `key` has spared the origin a request, or would.
     pub(crate) fn record_use(&self, key: &str) {
+        self.set_skipped(key, 0);
+    }
+
+    /// Records that a guest fetches a new copy of `key`, for which the old one's hits do not count.
+    pub(crate) fn record_renewal(&self, key: &str) {
+        self.set_skipped(key, SKIPPED_CHECKS);
+    }
+
+    fn set_skipped(&self, key: &str, count: u32) {
         let Some((slot, tag)) = self.unused.get().and_then(|slots| find_slot(slots, key)) else {
             return;
         };
         let old = slot.load(Relaxed);
-        if old & !COUNT_MASK == tag && old != tag {
-            slot.store(tag, Relaxed);
+        if old & !COUNT_MASK == tag && old != tag | count {
+            slot.store(tag | count, Relaxed);
         }
     }
 }
