@@ -31,7 +31,7 @@ async fn check_fetches_and_purges(origin: &ScriptedOrigin, cluster: &Cluster) {
     assert_eq!(origin.count("/page"), 1);
 
     // The shield does not get a purge; the others do, and bypass its store.
-    let control = Control::for_cluster(&cluster);
+    let control = Control::for_cluster(cluster);
     cluster.net(&["cut", "iad-1", "control"]).await;
     publish(origin, "new");
     let order = json!({"tag": "page"});
