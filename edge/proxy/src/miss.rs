@@ -326,7 +326,7 @@ impl<'a> Miss<'a> {
         if self.tried.is_empty() && self.has_unproven_asset() {
             let role = self.join_or_lead_as(&self.key.subkey("users"));
             if !self.is_leader {
-                self.context.core.edge.media_checks.record_use(self.key.as_str());
+                self.record_media_use();
             }
             return role;
         }

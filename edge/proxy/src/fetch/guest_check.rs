@@ -86,7 +86,9 @@ pub(crate) fn follow_uncached(
         return;
     };
     let is_cached = is_cached(visit, key, &expected);
-    if !is_cached && expected.is_guessed_media && !core.edge.media_checks.admit_check(key.as_str())
+    if !is_cached
+        && expected.is_guessed_media
+        && !core.edge.media_checks.admit_check(key.as_str(), now)
     {
         return;
     }

@@ -21,17 +21,21 @@ impl Miss<'_> {
         let Self { context, key, forward, .. } = self;
         let old = forward.validate.as_ref().or(forward.stale.as_ref());
         let Some(old) = old.filter(|old| old.head().is_guessed_media()) else { return };
-        let checks = &context.core.edge.media_checks;
         if old.head().ttl(context.core.now()) > 0 {
-            checks.record_use(key.as_str());
+            self.record_media_use();
         } else if context.identity().is_anonymous() {
-            checks.record_renewal(key.as_str());
+            context.core.edge.media_checks.record_renewal(key.as_str());
         }
+    }
+
+    pub(super) fn record_media_use(&self) {
+        let core = &self.context.core;
+        core.edge.media_checks.record_use(self.key.as_str(), core.mono());
     }
 
     /// Waits for a guest check, and returns the response that it has cached.
     pub(super) async fn wait_for_check(&mut self, mut check: Pending) -> Option<Response<Body>> {
-        self.context.core.edge.media_checks.record_use(self.key.as_str());
+        self.record_media_use();
         timeout_at(check.until.into(), check.ended.changed()).await.ok();
         self.look_up_again()
     }

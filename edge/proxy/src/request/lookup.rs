@@ -153,7 +153,7 @@ fn search_cache<'a>(session: &'a Session<'_, '_>, key: &'a str) -> CacheLookup<'
         decision = from_disk.unwrap_or(decision);
     }
     if matches!(&decision, Decision::Serve { stored, .. } if stored.head().is_guessed_media()) {
-        core.edge.media_checks.record_use(key);
+        core.edge.media_checks.record_use(key, now.mono);
     }
     trial::record_decision(request, &decision);
     state.cache_sources().inspect(|sources| sources.add_key(key));
