@@ -7,7 +7,7 @@
 //!   [`origin_loss`] how long it waits for its clients after it has lost the origin
 //! - [`feed`] the streams to edges · [`delivery`] which purges each edge has applied, exchanged by
 //!   [`ack_gossip`] · [`leases`] which unreachable edges have stopped serving
-//! - [`seed_schedule`] which edge fetches which URLs · [`limit_relay`] shared rate limit counters
+//! - [`limit_relay`] shared rate limit counters
 //! - [`site_resets`] when edges that skip versions must purge a site
 
 pub(crate) mod ack_gossip;
@@ -21,6 +21,5 @@ pub(crate) mod limit_relay;
 mod origin_loss;
 pub(crate) mod peer_directory;
 pub(crate) mod rejections;
-pub(crate) mod seed_schedule;
 pub(crate) mod site_resets;
 mod verdict;

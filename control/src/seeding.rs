@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use meridian_config::control::consistency::DataClass;
 use meridian_config::units::NodeName;
+use meridian_control_node::seed_schedule::{MAX_SEEDS, SeedJob, Worker};
 use meridian_control_node::sys;
 use meridian_control_replication::command::{
     CommandRejection, Condition, RegisterChange, Revision,
@@ -27,10 +28,7 @@ use serde_json::Value;
 
 use crate::context::Context;
 use crate::edges::edge_table::EdgeTable;
-use crate::edges::seed_schedule::{SeedJob, Worker};
 
-/// Seeds that are remembered, each in a register. Beyond that, the oldest finished ones are removed.
-const MAX_SEEDS: usize = 100;
 /// A seed stops waiting for an edge without heartbeats. A restarted one is back by then.
 const EDGE_TIMEOUT: Duration = Duration::from_secs(30);
 

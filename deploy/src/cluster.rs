@@ -130,6 +130,12 @@ pub(crate) enum ClusterError {
         format_dir_options(dirs)
     )]
     Elsewhere { dirs: Vec<PathBuf> },
+    /// An edge without a control plane runs in the current directory.
+    #[error(
+        "this command needs a cluster, but a single edge runs in this folder, at {admin}: change \
+         its files instead, or choose a cluster with --dir or --control"
+    )]
+    SingleEdge { admin: String },
     #[error("cannot read {}", file.display())]
     Unreadable { file: PathBuf, source: io::Error },
     #[error("{} is not a valid description of a cluster", file.display())]

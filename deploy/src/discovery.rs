@@ -18,6 +18,7 @@ use meridian_report::cluster::LAB_DIR_PREFIX;
 use crate::cli::target::DEFAULT_DIR;
 use crate::cluster::{self, ClusterError};
 use crate::output::print_notice;
+use crate::running_edges::list_running_edges;
 
 /// Name of the file that an `up` keeps open and locked.
 pub(crate) const LOCK_FILE: &str = "up.lock";
@@ -46,6 +47,9 @@ pub(crate) fn find_chosen_dir(dir: Option<&Path>) -> Option<&Path> {
 pub(crate) fn find_dir(dir: Option<&Path>, search: Search) -> Result<PathBuf, ClusterError> {
     if let Some(dir) = find_chosen_dir(dir) {
         return Ok(dir.to_owned());
+    }
+    if let Some(edge) = list_running_edges(Path::new(".")).pop() {
+        return Err(ClusterError::SingleEdge { admin: edge.admin });
     }
     match (Vec::from_iter(cluster_dirs(&list_open_files())).as_slice(), search) {
         ([], _) => Ok(DEFAULT_DIR.into()), // reading it fails later, with a helpful message

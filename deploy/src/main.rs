@@ -23,6 +23,7 @@ mod numbers;
 mod output;
 mod reachable;
 mod retry;
+mod running_edges;
 #[cfg(test)]
 mod scripted;
 mod service_manager;
@@ -107,7 +108,9 @@ fn dispatch(command: Command) -> Result<(), CommandError> {
         Command::Up(args) => up::run_up(&args),
         Command::Tune(args) => tune::run_tune(&args),
         Command::Edge(args) => {
-            run::run_node(edge_config(&args)?, &args.process, run::edge::run_edge)
+            run::run_node(edge_config(&args)?, &args.process, |reloader, stop| {
+                run::edge::run_edge(reloader, &args, stop)
+            })
         }
         Command::Origin(args) => {
             run::run_node(load_config(&args.config)?, &args.process, meridian_origin::run_reloading)

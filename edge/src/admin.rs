@@ -4,6 +4,7 @@
 //! - [`status`], [`metrics`] the same counters as JSON and for Prometheus · [`explain`] one URL
 //! - [`traffic`] why requests miss, top lists, the tail, and trials
 //! - [`outage`] what survives an origin outage · [`resolve`] from a URL to its cache key
+//! - [`purges`] and [`seeds`] of an edge without a control plane
 //! - [`query_policies`] the query parameters in cache keys, for front doors
 //!
 //! # Invariants
@@ -26,6 +27,7 @@ mod resolve;
 mod response_metrics;
 pub(crate) mod routes;
 mod seed_metrics;
+mod seeds;
 mod series_limit;
 mod shield_metrics;
 mod signatures;

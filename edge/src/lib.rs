@@ -12,6 +12,7 @@
 
 mod admin;
 mod control_plane;
+mod local_seeds;
 mod run;
 mod upkeep;
 
@@ -29,6 +30,7 @@ pub use crate::run::run;
 pub use crate::run::site_model::{CachePrediction, SiteModel};
 pub use crate::run::test_bench::{EdgeTotals, TestBench};
 pub use crate::run::{Addresses, BoundEdge, EdgeFuture, bind};
+pub use meridian_edge_proxy::function_call::decode::decode_bytes;
 pub use meridian_edge_proxy::function_runtime::code_store::suggest_bundling;
 pub use meridian_edge_proxy::function_runtime::{code_parts, standalone};
 pub use meridian_edge_proxy::site::guest_checks::GuestChecks;

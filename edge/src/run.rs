@@ -263,6 +263,7 @@ pub(crate) fn build_edge(
         via: build_via(&name)?,
         cdn_loop: CdnLoop::new(&name, rand::random()),
         name,
+        region: config.region.to_string(),
         certificate,
         authorities: list_authorities(config),
         usual_host: find_usual_host(config),
@@ -285,6 +286,7 @@ pub(crate) fn build_edge(
         collapse: Collapser::new(Arc::clone(&epochs), config.cache.uncacheable_for.get()),
         purger: Purger::new(Arc::clone(&epochs), cursors, MAX_PURGE_IDS),
         purge_relay: OnceLock::new(),
+        purge_history: Default::default(),
         secrets: certificates::open_secrets(config)?,
         password_checks: PasswordChecks::new(&config.password_checks),
         epochs,
@@ -425,6 +427,13 @@ impl BoundEdge {
         let background_stop = stop.child_token();
         let drained = CancellationToken::new();
         let admin_stop = drained.clone();
+        if let Some(seeds) = admin.handler.seeds.clone() {
+            let stop = background_stop.clone();
+            tasks.spawn(async move {
+                stop.run_until_cancelled(seeds.run()).await;
+                Ok(())
+            });
+        }
         let mut admin_task = Tasks::new();
         admin_task.spawn(async move {
             let serving = async { admin.run(socket.open().await?, admin_stop).await };

@@ -30,8 +30,8 @@ pub struct AccessLog {
     /// `"combined"` as in Apache httpd and nginx, `"json"` with OpenTelemetry's attribute names, or
     /// a template. Write `{{` and `}}` for literal braces. The variables are `time`, `timestamp`,
     /// `client`, `site`, `host`, `method`, `path`, `protocol`, `scheme`, `tls`, `status`, `bytes`,
-    /// `referer`, `user_agent`, `outcome`, `trace_id`, and in seconds `duration`, `first_byte` and
-    /// `upstream`.
+    /// `referer`, `user_agent`, `outcome`, `trace_id`, and in seconds `duration`, `first_byte`,
+    /// `upstream` and `age`.
     /// Example: `'{client} {host} "{method} {path}" {status} {bytes} {outcome} {duration}'`
     pub format: Format,
     /// The fraction of requests that are logged.
@@ -316,6 +316,8 @@ fields! {
     FirstByte "first_byte",
     /// Seconds that the request waited for an origin or a shield.
     Upstream "upstream",
+    /// The `Age` of the response, in whole seconds.
+    Age "age",
     /// The trace that the request belongs to.
     TraceId "trace_id",
 }

@@ -23,6 +23,7 @@ use meridian_control_wire::EdgeState;
 use meridian_control_wire::cursor::Position;
 use meridian_control_wire::endpoint::Parameter;
 use meridian_control_wire::problem::ErrorCode;
+use meridian_control_wire::purge::format_selectors;
 use meridian_control_wire::purge::{
     Delivery, DeliveryCount, DeliveryState, ListedPurge, PurgeEntry, PurgeHistory, PurgeReceipt,
     PurgeSpec, PurgeView,
@@ -189,7 +190,7 @@ pub(super) async fn submit_purge(
 ) -> Result<PurgeReceipt, ApiError> {
     let PurgeOptions { wait, timeout, trace, started_at, level } = options;
     let by = purge.by.clone();
-    let selectors = purge.order.selectors.len();
+    let selectors = format_selectors(&purge.order.selectors);
     let soft = purge.order.soft;
     let store = context.store(DataClass::Purges);
     let numbering = store.numbering();
@@ -203,7 +204,7 @@ pub(super) async fn submit_purge(
         context.broadcaster.progress().track(seq, started_at, sys::now());
         context.broadcaster.trace_delivery(trace, seq, started_at);
     }
-    tracing::info!(token = by, purge = id, selectors, soft, replayed, "purge accepted");
+    tracing::info!(token = by, purge = id, %selectors, soft, replayed, "purge accepted");
     wait_durable(context, level, position).await?;
     let deadline = sys::now() + timeout;
     // An edge that has just registered at another replica must be waited for, too.

@@ -19,6 +19,7 @@ use meridian_control_wire::purge::{PurgeHistory, PurgeReceipt, PurgeSpec, PurgeV
 use meridian_control_wire::register::{Conflicts, NewValue, Register, Registers};
 use meridian_control_wire::reload::ReloadReceipt;
 use meridian_control_wire::replica_status::ReplicaStatus;
+use meridian_control_wire::seed;
 use meridian_control_wire::seed::{SeedOrder, SeedReport, SeedView, SeedWork, Seeds};
 use meridian_control_wire::steering::{QueryPolicies, Steering};
 use meridian_control_wire::upgrade::UpgradeReceipt;
@@ -346,7 +347,7 @@ pub(super) static ROUTES: &[Route] = &[
     },
     Route {
         endpoint: Endpoint::change("POST", "/v1/seeds", PUBLISH, "Prefetches URLs at edges")
-            .parameters(&[IDEMPOTENCY_KEY, seeds::TOTAL])
+            .parameters(&[IDEMPOTENCY_KEY, seed::TOTAL])
             .takes::<SeedOrder>()
             .statuses(&[202])
             .returns::<SeedView>(),

@@ -6,14 +6,14 @@ use meridian_config::control::consistency::DataClass;
 use meridian_config::hex;
 use meridian_config::shared::Scope;
 use meridian_control_node::response::{ApiResponse, json};
+use meridian_control_node::seed_schedule::MAX_ATTEMPTS;
 use meridian_control_node::sys;
 use meridian_control_replication::command::{CommandRejection, Condition, Revision};
 use meridian_control_replication::store::OperationError;
 use meridian_control_steering::api_error::ApiError;
-use meridian_control_wire::endpoint::Parameter;
 use meridian_control_wire::problem::{ErrorCode, RuleViolation};
 use meridian_control_wire::seed::{
-    SeedOrder, SeedReport, SeedState, SeedUrl, SeedView, SeedWork, Seeds, Timestamp,
+    SeedOrder, SeedReport, SeedState, SeedView, SeedWork, Seeds, TOTAL, Timestamp,
 };
 
 use crate::api::conditions::idempotency_key;
@@ -24,16 +24,8 @@ use crate::api::route::Call;
 use crate::context::Context;
 use crate::seeding::{self, PREFIX, SeedRecord};
 
-/// The total size of a seed that is split into several requests.
-pub(super) const TOTAL: Parameter = Parameter::query(
-    "total",
-    "Total bytes of a seed that is split into several requests: it is refused if they do not fit",
-);
-
 /// Marks the response to a repeated request.
 const REPLAYED: HeaderName = HeaderName::from_static("idempotency-replayed");
-/// How often an edge tries a URL: enough for half a minute without the origin.
-const MAX_ATTEMPTS: u32 = 10;
 
 /// `POST /v1/seeds`: responds when the seed is durable. Rejects a seed that cannot fit into the
 /// caches.
@@ -134,16 +126,8 @@ fn build_view(context: &Context, id: &str, record: SeedRecord) -> SeedView {
 /// all requests of this seed.
 fn check_seed(context: &Context, order: &SeedOrder, total: u64) -> Result<(), ApiError> {
     let bad = |detail: String| Err(ApiError::new(ErrorCode::BadRequest, detail));
-    let urls = order.urls.len();
-    let max = context.config.seeds.max_urls.get();
-    if urls == 0 || u32::try_from(urls).is_ok_and(|urls| urls > max) {
-        return bad(format!("{urls} urls: must be 1 to seeds.max_urls = {max}"));
-    }
-    if let Some(until) = order.pin_until
-        && until.remaining(sys::wall()).is_zero()
-    {
-        return bad(format!("pin_until = {until}: must be in the future"));
-    }
+    let max_urls = usize::try_from(context.config.seeds.max_urls.get()).unwrap_or(usize::MAX);
+    order.check(max_urls, sys::wall()).or_else(bad)?;
     let edges = context.registry.table().edges(sys::now());
     let regions: Vec<_> = edges.iter().map(|edge| &edge.region).collect();
     if let Some(region) = order.regions.iter().find(|region| !regions.contains(region)) {
@@ -152,7 +136,7 @@ fn check_seed(context: &Context, order: &SeedOrder, total: u64) -> Result<(), Ap
     if edges.is_empty() {
         return bad("no edge is registered".to_owned());
     }
-    let needed = order.urls.iter().map(SeedUrl::min_memory).fold(0, u64::saturating_add).max(total);
+    let needed = order.min_memory().max(total);
     let table = context.registry.table();
     let is_targeted = |edge: &&meridian_control_wire::EdgeView| {
         order.regions.is_empty() || order.regions.contains(&edge.region)
@@ -161,10 +145,7 @@ fn check_seed(context: &Context, order: &SeedOrder, total: u64) -> Result<(), Ap
         edges.iter().filter(is_targeted).filter_map(|edge| table.member(edge.name.as_str()));
     let violations: Vec<RuleViolation> = members
         .filter_map(|member| {
-            let capacity =
-                member.capacity(order.pin_until.is_some()).filter(|capacity| *capacity < needed)?;
-            let verb = if order.pin_until.is_some() { "pin" } else { "store" };
-            let rule = format!("can {verb} {capacity} bytes, but the seed needs {needed}");
+            let rule = order.explain_excess(needed, member.capacity(order.pin_until.is_some())?)?;
             let key = member.registration.name.to_string();
             Some(RuleViolation { key, value: None, rule })
         })

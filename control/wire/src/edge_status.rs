@@ -14,6 +14,15 @@ use crate::seed::Timestamp;
 pub struct EdgeStatus {
     /// Its name.
     pub name: String,
+    /// Its region.
+    #[serde(default)]
+    pub region: String,
+    /// The address of its listener for clients without TLS.
+    #[serde(default)]
+    pub listen: String,
+    /// The scheme and host that a path stands for in commands, if the edge knows a host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site_url: Option<String>,
     /// Its version of Meridian.
     pub version: String,
     /// Since it started.

@@ -188,6 +188,9 @@ pub struct StoredVariant {
     /// The origin has refused it since it was cached, so it is not served until the origin confirms it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub withdrawn: bool,
+    /// A seed has kept it for an outage, so no request selects it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_outage_copy: bool,
     /// Number of purges that the edge had applied when it fetched this: only later ones apply.
     pub stamp: u64,
     /// Selectors that match it, and the newest purges that used them.

@@ -220,6 +220,11 @@ pub enum DeliveryState {
     Lapsed,
 }
 
+/// The selectors of a purge as JSON, for a log.
+pub fn format_selectors(selectors: &[Selector]) -> String {
+    serde_json::to_string(selectors).unwrap_or_default()
+}
+
 /// One purge of the history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PurgeEntry {

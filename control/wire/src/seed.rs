@@ -6,6 +6,7 @@
 //! - In the tasks of an edge a number identifies each URL: its fixed position in the seed order.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -15,12 +16,20 @@ use meridian_config::units::{NodeName, Region};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::endpoint::Parameter;
+
 /// Max length of a URL, in bytes: a limit that browsers and servers support, and small enough for a
 /// batch to fit into one response.
 pub const MAX_URL: usize = 2_048;
 
 /// Max URLs in one response to an edge.
 pub const MAX_TASKS: usize = 32;
+
+/// The max time of an outage copy.
+pub const MAX_OUTAGE_SECONDS: u64 = 365 * 86_400;
+
+/// The rates that a seed may have, in requests per second.
+pub const RATES: RangeInclusive<f64> = 0.01..=1e6;
 
 /// Approximate memory of a cached response without its body: head, key and table entry.
 const ENTRY_OVERHEAD: u64 = 1_024;
@@ -132,6 +141,8 @@ pub struct SeedUrl {
     pub sha256: Option<Digest>,
     /// The expected size, if known.
     pub size: Option<u64>,
+    /// Visitors enter the site here, so even a temporary redirect is kept for an outage.
+    pub is_start: bool,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -151,6 +162,9 @@ struct Full {
     sha256: Option<Digest>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     size: Option<u64>,
+    /// Visitors enter the site here, so even a temporary redirect is kept for an outage.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_start: bool,
 }
 
 impl SeedUrl {
@@ -166,7 +180,7 @@ impl SeedUrl {
         let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
         let has_host = rest.is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/'));
         if has_host || url.starts_with('/') {
-            Ok(Self { url, sha256: None, size: None })
+            Ok(Self { url, sha256: None, size: None, is_start: false })
         } else {
             Err(format!("url {url:?} must be http://host/path, https://host/path or /path"))
         }
@@ -184,25 +198,31 @@ impl TryFrom<SeedUrlRepr> for SeedUrl {
     fn try_from(repr: SeedUrlRepr) -> Result<Self, String> {
         match repr {
             SeedUrlRepr::Plain(url) => Self::new(url),
-            SeedUrlRepr::Full(Full { url, sha256, size }) => {
-                Ok(Self { sha256, size, ..Self::new(url)? })
+            SeedUrlRepr::Full(Full { url, sha256, size, is_start }) => {
+                Ok(Self { sha256, size, is_start, ..Self::new(url)? })
             }
         }
     }
 }
 
 impl From<SeedUrl> for SeedUrlRepr {
-    fn from(SeedUrl { url, sha256, size }: SeedUrl) -> Self {
-        if sha256.is_none() && size.is_none() {
+    fn from(SeedUrl { url, sha256, size, is_start }: SeedUrl) -> Self {
+        if sha256.is_none() && size.is_none() && !is_start {
             Self::Plain(url)
         } else {
-            Self::Full(Full { url, sha256, size })
+            Self::Full(Full { url, sha256, size, is_start })
         }
     }
 }
 
+/// The total size of a seed that is split into several requests.
+pub const TOTAL: Parameter = Parameter::query(
+    "total",
+    "Total bytes of a seed that is split into several requests: it is refused if they do not fit",
+);
+
 /// `POST /v1/seeds`: with a token of scope `publish`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SeedOrder {
     /// What to fetch.
@@ -213,6 +233,56 @@ pub struct SeedOrder {
     /// Until then it is not evicted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pin_until: Option<Timestamp>,
+    /// Keeps what a client without credentials gets as a copy for an outage, for this long.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub for_outage_seconds: Option<u64>,
+    /// Replaces fresh responses too. Each is served until the new one is cached.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refresh: bool,
+    /// Max requests per second of all edges together.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rate: Option<f64>,
+}
+
+impl SeedOrder {
+    /// Checks all that does not depend on the edges. `now` is the time since 1970.
+    ///
+    /// # Errors
+    /// The rule that it breaks.
+    pub fn check(&self, max_urls: usize, now: Duration) -> Result<(), String> {
+        let urls = self.urls.len();
+        if !(1..=max_urls).contains(&urls) {
+            return Err(format!("{urls} urls: must be 1 to seeds.max_urls = {max_urls}"));
+        }
+        if let Some(until) = self.pin_until.filter(|until| until.remaining(now).is_zero()) {
+            return Err(format!("pin_until = {until}: must be in the future"));
+        }
+        if let Some(seconds) = self.for_outage_seconds
+            && !(1..=MAX_OUTAGE_SECONDS).contains(&seconds)
+        {
+            return Err(format!(
+                "for_outage_seconds = {seconds}: must be 1 to {MAX_OUTAGE_SECONDS}"
+            ));
+        }
+        match self.rate.filter(|rate| !RATES.contains(rate)) {
+            Some(rate) => {
+                Err(format!("rate = {rate}: must be {} to {}", RATES.start(), RATES.end()))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// The min memory of its cached responses, in bytes.
+    pub fn min_memory(&self) -> u64 {
+        self.urls.iter().map(SeedUrl::min_memory).fold(0, u64::saturating_add)
+    }
+
+    /// Why an edge cannot take `needed` bytes of it, if it has only `capacity` for them.
+    pub fn explain_excess(&self, needed: u64, capacity: u64) -> Option<String> {
+        let verb = if self.pin_until.is_some() { "pin" } else { "store" };
+        (capacity < needed)
+            .then(|| format!("can {verb} {capacity} bytes, but the seed needs {needed}"))
+    }
 }
 
 /// `GET /v1/seeds/{id}`, and the response to `POST /v1/seeds`.
@@ -377,6 +447,15 @@ pub struct SeedTask {
     /// How long to pin it from now on, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pin_ms: Option<u64>,
+    /// As in the seed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub for_outage_seconds: Option<u64>,
+    /// As in the seed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refresh: bool,
+    /// The min time between two requests of this edge, which has its share of the seed's `rate`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interval_micros: Option<u64>,
 }
 
 #[cfg(test)]

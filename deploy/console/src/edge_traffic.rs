@@ -108,7 +108,6 @@ pub(crate) async fn fetch_outage(nodes: &Nodes, query: &str) -> Result<outage::R
         urls: url.map(|url| UrlList { urls: vec![url], requests: 1 }),
         site: parameters.remove("site"),
         after_seconds: after.unwrap_or_default().as_secs(),
-        can_seed: true,
         registry: nodes.topology().edges.values().cloned().collect(),
         ..Options::default()
     };

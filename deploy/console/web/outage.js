@@ -8,7 +8,7 @@ import { describeUnreachable, getCluster } from "./traffic-common.js";
 
 /**
  * @typedef {{ region: string } & Record<"now" | "after_1h" | "share", number | null>} Region
- * @typedef {{ share: number, page_share: number, is_unknown: boolean, needs_tune: boolean, url_count: number, regions: string[], examples: string[] } & Record<"site" | "reason" | "summary" | "fix" | "advice", string | null>} Failure
+ * @typedef {{ share: number, page_share: number, is_unknown: boolean, needs_tune: boolean, copy_command: string | null, url_count: number, regions: string[], examples: string[] } & Record<"site" | "reason" | "summary" | "fix" | "advice", string | null>} Failure
  * @typedef {{ url: string, regions: string[], missing: Record<string, string> }} Page
  * @typedef {{ pages: { checked: number, surviving: number, regions: Region[], list: import("./outage-pages.js").PageRow[] }, sites_in_outage: string[], share: number | null, unknown: number, coverage: number, checked_urls: number, edges: number, regions: Region[], failures: Failure[], incomplete_pages: Page[], unchecked_shields: string[], unvisited_hosts: string[], drained_edges: string[], varies_by?: string[], urls: unknown[], unreachable: import("./traffic-common.js").EdgeError[] }} Report
  */
@@ -26,13 +26,14 @@ const removeRepeatedAdvice = (row, index, rows) => (row.advice && rows.findIndex
   ? { ...row, advice: null, summary: `${row.summary} The advice above covers these too.` } : row);
 
 /** @param {Failure} failure */
-function drawFailure({ site, reason, is_unknown: isUnknown, summary, share, page_share: pageShare, url_count: count, regions, examples, fix, advice, needs_tune: needsTune }) {
+function drawFailure({ site, reason, is_unknown: isUnknown, summary, share, page_share: pageShare, url_count: count, regions, examples, fix, advice, needs_tune: needsTune, copy_command: copyCommand }) {
   const text = h("pre", {}, advice), status = h("p", { class: "quiet", role: "status" });
   const copy = () => copyAdvice(text, status, fix === "seed" ? "Run it in a terminal." : `Add it to the end of the site file (${site}).`);
   return h("li", {}, h("b", {}, percent(pageShare || share)), h("div", {},
     h("h3", {}, isUnknown ? `unknown (${reason})` : reason),
     h("small", {}, `${pageShare ? `${percent(pageShare)} of page views, ` : ""}${percent(share)} of all requests; ${many(count, "URL")} in ${regions.join(", ")}`),
-    h("p", {}, summary, needsTune && [" For that rule, run ", h("code", {}, "meridian tune"), " with the URL of the origin."]),
+    h("p", {}, summary, needsTune && [" For that rule, run ", h("code", {}, "meridian tune"), " with the URL of the origin."],
+      copyCommand && [" To keep every public page, run ", h("code", {}, copyCommand), "."]),
     examples.map((url) => h("p", {}, linkUrl(url))), count > examples.length && h("p", { class: "quiet" }, `and ${many(count - examples.length, "more URL")}`),
     advice && h("div", { class: "advice" }, text, h("button", { type: "button", click: copy }, "Copy")), status));
 }

@@ -6,6 +6,7 @@
 //! - A crawl requests each path once. It fetches the assets of a page before the next page, so a
 //!   limit leaves at most one page incomplete.
 //! - Skipped URLs are reported in the notes.
+//! - Its memory is bounded, whatever the pages contain.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::num::NonZeroU32;
@@ -22,10 +23,12 @@ use url::{Position, Url};
 pub const MAX_BODY: ByteSize = ByteSize::mib(16);
 /// Max redirects in a row.
 pub const MAX_REDIRECTS: usize = 5;
-/// Max references that are read from one response.
-const MAX_REFERENCES: usize = 10_000;
 /// Max URLs that a crawl queues, and that it requests.
 const MAX_URLS: usize = 100_000;
+/// Max memory for the paths and headers that a crawl keeps.
+const MAX_MEMORY: ByteSize = ByteSize::mib(128);
+/// The memory of a path in addition to its text, with its copy in a queue.
+const PATH_OVERHEAD: usize = 96;
 
 /// A response to a crawl.
 #[derive(Debug)]
@@ -69,7 +72,7 @@ pub struct Resource {
     /// Its `Cache-Status`, or nothing.
     pub cache_status: String,
     location: String,
-    /// The paths that it loads, or redirects to.
+    /// The paths that it redirects to and, if the crawl keeps them, that it loads.
     pub dependencies: BTreeSet<String>,
 }
 
@@ -87,6 +90,9 @@ pub struct Crawl {
     pub resources: Vec<Resource>,
     /// Skipped URLs, grouped by cause.
     skipped: BTreeMap<String, BTreeSet<String>>,
+    keeps_assets: bool,
+    /// An estimate of all that it has kept.
+    memory: usize,
 }
 
 impl Crawl {
@@ -100,7 +106,32 @@ impl Crawl {
             visited: BTreeSet::new(),
             resources: Vec::new(),
             skipped: BTreeMap::new(),
+            keeps_assets: false,
+            memory: 0,
         }
+    }
+
+    /// Lists the assets of each page among its `dependencies`.
+    #[must_use]
+    pub fn with_assets(self) -> Self {
+        Self { keeps_assets: true, ..self }
+    }
+
+    /// Counts the memory for `text`. `false`: there is none left.
+    fn reserve_memory(&mut self, text: &str) -> bool {
+        self.memory = self.memory.saturating_add(2 * text.len() + PATH_OVERHEAD);
+        !self.is_full()
+    }
+
+    fn is_full(&self) -> bool {
+        self.memory > MAX_MEMORY.to_usize()
+    }
+
+    /// Whether `path` is new, and may be requested.
+    fn claim_path(&mut self, path: &str) -> bool {
+        !self.visited.contains(path)
+            && self.reserve_memory(path)
+            && self.visited.insert(path.to_owned())
     }
 
     /// Requests the first page with its assets.
@@ -150,27 +181,26 @@ impl Crawl {
         path: String,
         mut fetch: impl AsyncFnMut(&str) -> FetchResult,
     ) {
-        let mut queue = VecDeque::from([(path, 0)]);
-        while let Some((path, redirects)) = queue.pop_front() {
-            if !self.visited.insert(path.clone()) {
-                continue;
-            }
+        let mut queue = VecDeque::from_iter(self.claim_path(&path).then_some((path, 0)));
+        while let Some((path, redirects)) = queue.pop_front().filter(|_| !self.is_full()) {
             let response = if redirects > MAX_REDIRECTS {
                 Err(format!("it takes more than {MAX_REDIRECTS} redirects"))
             } else if path.len() > MAX_URL {
                 Err(format!("the path is longer than {MAX_URL} bytes"))
-            } else if self.visited.len() > MAX_URLS {
+            } else if self.resources.len() >= MAX_URLS {
                 Err(format!("the limit of {MAX_URLS} URLs was reached"))
             } else {
                 fetch(&path).await
             };
             match response {
                 Ok(response) => {
-                    let resource = self.read_response(path, &response);
+                    let mut resource = self.read_response(path, &response);
                     let redirects =
                         if response.status.is_redirection() { redirects + 1 } else { 0 };
-                    queue
-                        .extend(resource.dependencies.iter().map(|path| (path.clone(), redirects)));
+                    let new = resource.dependencies.iter().filter(|path| self.claim_path(path));
+                    queue.extend(new.map(|path| (path.clone(), redirects)));
+                    let is_kept = self.keeps_assets || response.status.is_redirection();
+                    resource.dependencies.retain(|path| is_kept && self.reserve_memory(path));
                     self.resources.push(resource);
                 }
                 Err(cause) => self.skip_path(path, &cause),
@@ -193,6 +223,8 @@ impl Crawl {
         }
         let [cache_control, cache_status, location] =
             ["cache-control", "cache-status", "location"].map(|name| response.read_header(name));
+        self.memory +=
+            size_of::<Resource>() + cache_control.len() + cache_status.len() + location.len();
         Resource { path, status, syntax, cache_control, cache_status, location, dependencies }
     }
 
@@ -210,7 +242,11 @@ impl Crawl {
 
     /// Adds a page for [`Self::follow_links`].
     pub fn queue_page(&mut self, path: String) {
-        if self.queued.len() < MAX_URLS && self.queued.insert(path.clone()) {
+        if self.queued.len() < MAX_URLS
+            && !self.queued.contains(&path)
+            && self.reserve_memory(&path)
+        {
+            self.queued.insert(path.clone());
             self.pages.push_back(path);
         }
     }
@@ -221,7 +257,12 @@ impl Crawl {
     }
 
     fn skip_other_host(&mut self, url: String) {
-        self.skip_path(url, &format!("the host is not the site's{}", self.host_hint));
+        let cause = format!("the host is not the site's{}", self.host_hint);
+        if !self.skipped.get(&cause).is_some_and(|urls| urls.contains(&url))
+            && self.reserve_memory(&url)
+        {
+            self.skip_path(url, &cause);
+        }
     }
 
     /// A sentence for each cause of skipped URLs.
@@ -230,7 +271,8 @@ impl Crawl {
             let first = paths.first()?;
             Some(format!("URLs left out because {cause}: {}, such as {first}", paths.len()))
         });
-        notes.collect()
+        let end = format!("The crawl ended early, because its URLs take more than {MAX_MEMORY}.");
+        notes.chain(self.is_full().then_some(end)).collect()
     }
 }
 
@@ -260,7 +302,7 @@ pub(crate) fn find_requests(site: &Url, path: &str, document: Document, text: &s
 
 fn resolve_references(site: &Url, references: Vec<Reference>) -> References {
     let mut found = References::default();
-    for reference in references.into_iter().take(MAX_REFERENCES) {
+    for reference in references {
         let path = resolve_url(site, &reference.base, &reference.url);
         if reference.is_link {
             found.links.extend(path);
@@ -286,4 +328,47 @@ pub fn resolve_url(site: &Url, base: &str, url: &str) -> Option<String> {
 /// Returns the path and query.
 pub fn extract_path(url: &Url) -> String {
     url[Position::BeforePath..Position::AfterQuery].to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use http::header::CONTENT_TYPE;
+    use http::{HeaderMap, StatusCode};
+
+    use super::{Crawl, MAX_MEMORY, Response};
+
+    /// A crawl of a site whose pages all have the body that `write_page` returns for their number.
+    fn crawl_pages(write_page: impl Fn(usize) -> String) -> Crawl {
+        let mut crawl = Crawl::new(&"http://shop.example/".parse().unwrap(), "");
+        let mut count = 0;
+        let mut fetch = async |_path: &str| {
+            count += 1;
+            let headers = HeaderMap::from_iter([(CONTENT_TYPE, "text/html".parse().unwrap())]);
+            Ok(Response { status: StatusCode::OK, headers, body: write_page(count).into() })
+        };
+        crawl.visit_page("/".to_owned(), &mut fetch).now_or_never().unwrap();
+        crawl
+    }
+
+    #[test]
+    fn a_long_base_is_not_copied_for_each_reference() {
+        let page = format!("<base href=/{}/>{}", "b".repeat(100_000), "<img src=a>".repeat(1_000));
+
+        let crawl = crawl_pages(|_| page.clone());
+
+        assert_eq!(crawl.resources.len(), 1);
+        assert!(crawl.memory < 1_000, "{}", crawl.memory);
+    }
+
+    #[test]
+    fn a_crawl_ends_when_its_paths_fill_the_memory() {
+        let frames: String = (0..2_000).map(|number| format!("<img src={number}>")).collect();
+
+        let crawl =
+            crawl_pages(|page| format!("<base href=/{page}/{}/>{frames}", "b".repeat(2_000)));
+
+        assert!(crawl.visited.iter().map(String::len).sum::<usize>() < MAX_MEMORY.to_usize());
+        assert!(crawl.list_notes().concat().contains("ended early"), "{:?}", crawl.list_notes());
+    }
 }

@@ -81,8 +81,6 @@ pub struct Options {
     pub after_seconds: u64,
     /// The options with which a command reaches these edges, quoted and each after a space.
     pub flags: String,
-    /// Whether a control plane can seed them.
-    pub can_seed: bool,
     /// The sitemap that `urls` are from.
     pub sitemap: Option<String>,
     /// Whether to fill [`Report::urls`].
@@ -244,6 +242,8 @@ pub struct Failure {
     pub needs_origin: bool,
     /// The fix is a rule that `meridian tune` writes.
     pub needs_tune: bool,
+    /// The command that keeps copies of these pages for an outage, if that would help.
+    pub copy_command: Option<String>,
 }
 
 /// A page that survives without some of its styles or scripts.

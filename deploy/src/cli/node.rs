@@ -72,6 +72,9 @@ pub(crate) struct SiteArgs {
     /// Memory cache size [default: 256MiB]
     #[arg(long, value_name = "SIZE", conflicts_with = "config")]
     pub(crate) capacity: Option<ByteSize>,
+    /// Directory for a disk cache, which survives a restart [default: none]
+    #[arg(long, value_name = "DIR", conflicts_with = "config")]
+    pub(crate) disk: Option<PathBuf>,
 }
 
 /// HTTPS for an edge with site files.

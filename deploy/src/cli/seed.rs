@@ -6,8 +6,9 @@ use std::path::PathBuf;
 use clap::{ArgGroup, Args};
 use meridian_config::places::parse_region;
 use meridian_config::units::{HumanDuration, Region};
+use meridian_control_wire::seed::{MAX_OUTAGE_SECONDS, RATES};
 
-use crate::cli::target::TargetArgs;
+use crate::cli::target::{SingleEdgeArgs, TargetArgs};
 
 /// `meridian seed`.
 #[derive(Debug, Args)]
@@ -19,7 +20,10 @@ use crate::cli::target::TargetArgs;
 #[command(after_help = "\
 Each edge fetches the URLs in every encoding that clients accept, through its shield if it has one,
 and hashes the cached bodies. The command waits until all edges have them, and exits with 1 if any
-are missing. Responses that are already cached and fresh are not fetched again.
+are missing. Responses that are already cached and fresh are fetched again only with --refresh.
+
+--for-outage keeps what a visitor without cookies gets, whatever its headers say, and serves it only
+while the origin fails. Repeat it to replace the copies.
 
 A URL is a path on the default site, or `http://host/path`. A manifest has one URL per line,
 optionally followed by the SHA-256 and the size of its body. The output of sha256sum and a CSV file
@@ -30,6 +34,8 @@ The origin sets the TTL; with --push, --ttl does. --pin protects responses from 
 Examples:
   meridian seed / /styles.css
   meridian seed --crawl
+  meridian seed --crawl --for-outage 7d --rate 5
+  meridian seed /prices --refresh --edge 127.0.0.1:9081
   meridian seed --crawl https://shop.example/ --max-pages 1000
   meridian seed --prefix /img/ --region fra --pin 2h
   (cd public && find . -type f | xargs sha256sum) | meridian seed --manifest -
@@ -62,11 +68,21 @@ pub(crate) struct SeedArgs {
     /// Upload the files in DIR to the edges, for content that the origin does not have yet.
     /// Relative paths become URLs; index.html gets the URL of its directory
     #[arg(long, value_name = "DIR",
-        conflicts_with_all = ["urls", "manifest", "sitemap", "prefix", "crawl", "idempotency_key", "no_wait"])]
+        conflicts_with_all = ["urls", "manifest", "sitemap", "prefix", "crawl", "idempotency_key", "no_wait",
+            "for_outage", "refresh", "rate"])]
     pub(crate) push: Option<PathBuf>,
     /// TTL of the files uploaded with --push
     #[arg(long, value_name = "TIME", default_value = "1d", requires = "push")]
     pub(crate) ttl: HumanDuration,
+    /// Keep a copy of each public response for an outage, for this time: `7d`
+    #[arg(long, value_name = "TIME", value_parser = parse_outage_time)]
+    pub(crate) for_outage: Option<HumanDuration>,
+    /// Replace fresh responses too; each is served until the new one is cached
+    #[arg(long)]
+    pub(crate) refresh: bool,
+    /// Max requests per second to the origin, of all edges together [default: no limit]
+    #[arg(long, value_name = "N", value_parser = parse_rate)]
+    pub(crate) rate: Option<f64>,
     /// Seed only the edges of this region; repeatable [default: all]
     #[arg(long = "region", value_name = "REGION", value_delimiter = ',', value_parser = parse_region)]
     pub(crate) regions: Vec<Region>,
@@ -89,12 +105,39 @@ pub(crate) struct SeedArgs {
     #[arg(long, conflicts_with_all = NEW_SEED_ARGS)]
     pub(crate) list: bool,
     #[command(flatten)]
+    pub(crate) single: SingleEdgeArgs,
+    #[command(flatten)]
     pub(crate) target: TargetArgs,
 }
 
 /// Arguments that only apply to new seeds.
-const NEW_SEED_ARGS: [&str; 9] =
-    ["urls", "manifest", "sitemap", "prefix", "crawl", "push", "regions", "pin", "idempotency_key"];
+const NEW_SEED_ARGS: [&str; 12] = [
+    "urls",
+    "manifest",
+    "sitemap",
+    "prefix",
+    "crawl",
+    "push",
+    "regions",
+    "pin",
+    "idempotency_key",
+    "for_outage",
+    "refresh",
+    "rate",
+];
+
+fn parse_outage_time(text: &str) -> Result<HumanDuration, String> {
+    let time = text.parse::<HumanDuration>().map_err(|error| error.to_string())?;
+    if !(1..=MAX_OUTAGE_SECONDS).contains(&time.get().as_secs()) {
+        return Err(format!("must be 1s to {}", HumanDuration::secs(MAX_OUTAGE_SECONDS)));
+    }
+    Ok(time)
+}
+
+fn parse_rate(text: &str) -> Result<f64, String> {
+    let rate = text.parse().ok().filter(|rate| RATES.contains(rate));
+    rate.ok_or_else(|| format!("must be a number from {} to {}", RATES.start(), RATES.end()))
+}
 
 #[cfg(test)]
 mod tests {

@@ -317,7 +317,11 @@ fn format_variant(stored: &StoredVariant) -> String {
         ttl if ttl > 0 => format!("fresh for {ttl} s"),
         ttl => format!("stale for {} s", ttl.saturating_neg()),
     };
-    let selected = if stored.selected { "" } else { "; a variant for other request headers" };
+    let selected = match (stored.is_outage_copy, stored.selected) {
+        (true, _) => "; a copy for an outage",
+        (false, false) => "; a variant for other request headers",
+        (false, true) => "",
+    };
     format!(
         "status {}, {} bytes, {state}, TTL {} s ({}){selected}",
         stored.status, stored.body_bytes, stored.lifetime_seconds, stored.lifetime_from,

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use crate::cli::outage::OutageArgs;
 use crate::commands::outage::forecast::Forecast;
-use crate::commands::outage::text::{find_changed_sites, format_report};
+use crate::commands::outage::text::{find_changed_sites, format_report, rank_failures};
 use crate::commands::run::runtime;
 use crate::commands::traffic::edges::{
     Deployment, find_deployment, no_response_error, warn_of_edges,
@@ -88,7 +88,6 @@ async fn fetch_report(
         headers: args.headers.clone(),
         after_seconds: args.after.map_or(0, |after| after.get().as_secs()),
         flags: format_flags(deployment.target.as_ref(), source),
-        can_seed: deployment.target.is_some(),
         sitemap: args.sitemap.clone(),
         lists_urls: source.target.json,
         omits_pages: !source.target.json,
@@ -108,7 +107,7 @@ async fn fetch_report(
     Ok((report, forecast))
 }
 
-/// How to get the first advised rule into its site, and how to get rules for later outages.
+/// How to get the first advised rule into its site, and how to get copies for later outages.
 async fn describe_changes(
     report: &Report,
     args: &OutageArgs,
@@ -119,10 +118,19 @@ async fn describe_changes(
     if let Some(site) = edited.filter(|_| target.is_some() && !args.source.target.json) {
         steps = timeout(CONTROL_TIMEOUT, format_steps(site, target, &args.source)).await.ok();
     }
-    let Some(site) = tuned else { return [steps, None] };
-    let is_down = report.sites_in_outage.contains(site);
-    let goal = if is_down { "Once the origin is back" } else { "To keep copies for an outage" };
-    [steps, Some(format!("{goal}, run: {}", format_tune(site, target).await))]
+    let is_down =
+        |site: Option<&str>| site.is_some_and(|site| report.sites_in_outage.contains(site));
+    let name_goal = |site, goal| if is_down(site) { "Once the origin is back" } else { goal };
+    let mut lines = Vec::new();
+    if let Some(site) = tuned {
+        let goal = name_goal(Some(site), "To keep copies for an outage");
+        lines.push(format!("{goal}, run: {}", format_tune(site, target).await));
+    }
+    if let Some(failure) = rank_failures(report).into_iter().find(|it| it.copy_command.is_some()) {
+        let goal = name_goal(failure.site.as_deref(), "To keep every public page");
+        lines.extend(failure.copy_command.iter().map(|command| format!("{goal}, run: {command}")));
+    }
+    [steps, (!lines.is_empty()).then(|| lines.join("\n"))]
 }
 
 async fn fetch_registry(target: &Target) -> Vec<EdgeView> {

@@ -265,7 +265,8 @@ async fn warm_region(
         return Ok(0);
     }
     let urls = stored.len();
-    let request = SeedOrder { urls: stored, regions: vec![args.region.clone()], pin_until: None };
+    let request =
+        SeedOrder { urls: stored, regions: vec![args.region.clone()], ..SeedOrder::default() };
     let mut view: SeedView = target.control.post("/v1/seeds", &request).await?;
     while view.state == SeedState::Running {
         sleep(POLL_INTERVAL).await;

@@ -17,6 +17,7 @@ use serde_json::json;
 
 use crate::cli::reload::ReloadArgs;
 use crate::cli::target::TargetArgs;
+use crate::cluster::ClusterError;
 use crate::cluster::{self, Cluster};
 use crate::commands::reload::edges::reload_edges;
 use crate::commands::run::runtime;
@@ -59,7 +60,10 @@ pub(crate) fn run_reload(args: &ReloadArgs) -> Result<(), CommandError> {
         }
         let nodes = match &args.node {
             Some(node) => vec![resolve_node(node).await?],
-            None => list_nodes(discovery::find_dir(args.dir.as_deref(), Search::Here)?).await?,
+            None => match discovery::find_dir(args.dir.as_deref(), Search::Here) {
+                Err(ClusterError::SingleEdge { admin }) => vec![resolve_node(&admin).await?],
+                dir => list_nodes(dir?).await?,
+            },
         };
         let path = if args.force { "/v1/reload?force=true" } else { "/v1/reload" };
         let mut reloaded = Vec::new();

@@ -1,26 +1,30 @@
 //! `meridian seed`: fills the caches of edges before the first request.
 //!
 //! # Invariants
-//! - It succeeds only if every edge has all responses with the same content.
+//! - It succeeds only if every edge has all responses with the same content or, with
+//!   `--for-outage`, would serve them in an outage.
 
-mod crawl;
-mod orders;
+pub(crate) mod crawl;
+pub(crate) mod orders;
 mod push;
 pub(crate) mod retry;
+mod survival;
+mod target;
 
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use meridian_config::shared::Scope;
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_control_wire::outage::OutageQuery;
 use meridian_control_wire::seed::{
     SeedFailure, SeedOrder, SeedProgress, SeedState, SeedUrl, SeedView, Seeds, Timestamp,
 };
 use meridian_load::catalogue::list_origin;
+use meridian_report::edges::Edge;
 use meridian_report::outage::hosts::describe_unvisited_hosts;
 use meridian_report::url_input;
+use serde::Serialize;
 use tokio::task::LocalSet;
 use tokio::time::timeout;
 
@@ -29,12 +33,13 @@ use crate::commands::run::runtime;
 use crate::commands::seed::orders::{
     cancel_orders, fetch_orders, merge_views, submit_orders, wait_for_orders,
 };
+use crate::commands::seed::survival::{Survival, check_survival, format_survival};
+use crate::commands::seed::target::SeedTarget;
 use crate::commands::traffic::text::escape_text;
 use crate::discovery::Search;
 use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_result};
 use crate::table::Table;
-use crate::target::Target;
 use crate::url_list;
 
 /// Max failures and differences in the text output.
@@ -45,18 +50,18 @@ const HOST_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Starts, shows, lists or cancels seeds.
 pub(crate) fn seed(args: &SeedArgs) -> Result<(), CommandError> {
     let is_read = args.list || args.show.is_some() && args.cancel.is_none() && args.push.is_none();
-    let target =
-        Target::search(&args.target, if is_read { Search::Machine } else { Search::Here })?;
+    let search = if is_read { Search::Machine } else { Search::Here };
     let format = Format::from_flag(args.target.json);
     runtime(1)?.block_on(async {
-        let control = &target.control;
+        let target = SeedTarget::find(args, search).await?;
+        let api = &target.api;
         if args.list {
-            let seeds: Seeds = control.get("/v1/seeds").await?;
+            let seeds: Seeds = api.get("/v1/seeds").await?;
             return write_result(&seeds, format, |seeds| format_seeds(&seeds.seeds));
         }
         if let Some(ids) = &args.cancel {
             return write_result(
-                &merge_or_fail(cancel_orders(control, ids).await?)?,
+                &merge_or_fail(cancel_orders(api, ids).await?)?,
                 format,
                 format_seed,
             );
@@ -64,31 +69,73 @@ pub(crate) fn seed(args: &SeedArgs) -> Result<(), CommandError> {
         if let Some(dir) = &args.push {
             return run_push(&target, dir, args, format).await;
         }
+        let mut urls = Vec::new();
         let accepted = match &args.show {
-            Some(ids) => fetch_orders(control, ids).await?,
+            Some(ids) => fetch_orders(api, ids).await?,
             None => {
                 let random = || format!("meridian-{:032x}", rand::random::<u128>());
                 let key = args.idempotency_key.clone().unwrap_or_else(random);
                 let order = build_order(args, &target).await?;
-                let urls = Vec::from_iter(order.urls.iter().map(|entry| entry.url.as_str()));
-                warn_of_unvisited_hosts(&target, &urls).await;
-                submit_orders(control, order, &key).await?
+                warn_of_unvisited_hosts(
+                    &target,
+                    &Vec::from_iter(order.urls.iter().map(|it| &*it.url)),
+                )
+                .await;
+                urls.extend(order.urls.iter().filter(|_| args.for_outage.is_some()).cloned());
+                submit_orders(api, order, &key).await?
             }
         };
         if args.no_wait {
             return write_result(&merge_or_fail(accepted)?, format, format_seed);
         }
-        let view = merge_or_fail(wait_for_orders(control, accepted, &progress_bar()).await?)?;
+        let view = merge_or_fail(wait_for_orders(api, accepted, &progress_bar()).await?)?;
+        if let Some(time) = args.for_outage.filter(|_| view.state != SeedState::Cancelled) {
+            let edges = target.list_edges(&args.regions).await?;
+            match check_survival(&edges, &urls, &view.failures, time).await {
+                Ok(outage) => return write_survival(&OutageResult { view, outage }, format),
+                Err(cause) => {
+                    print_notice(&format!("cannot check what survives an outage: {cause}"))
+                }
+            }
+        }
         write_result(&view, format, format_seed)?;
         check_seed(&view)
     })
 }
 
+#[derive(Serialize)]
+struct OutageResult {
+    #[serde(flatten)]
+    view: SeedView,
+    outage: Survival,
+}
+
+fn write_survival(result: &OutageResult, format: Format) -> Result<(), CommandError> {
+    let OutageResult { view, outage } = result;
+    let is_reported = |url: &String| outage.lost.values().flatten().any(|lost| lost == url);
+    // An older copy may survive in place of the one that has failed.
+    let failures = Vec::from_iter(view.failures.iter().filter(|it| !is_reported(&it.url)).cloned());
+    let progress = format_seed(&SeedView { failures, ..view.clone() });
+    write_result(result, format, |_| {
+        format!("{}\n\n{}", progress.trim_end(), format_survival(outage))
+    })?;
+    if !outage.lost.is_empty() {
+        return Err(CommandError::Failed(
+            "some URLs do not survive an outage: see above".to_owned(),
+        ));
+    }
+    check_seed(view)
+}
+
 /// Only the edges know their visitors. A seed needs no access to them, so this may find nothing.
-async fn warn_of_unvisited_hosts(target: &Target, urls: &[&str]) {
+async fn warn_of_unvisited_hosts(target: &SeedTarget, urls: &[&str]) {
     let check = async {
-        let edges = target.connect_edges(&target.edges().await.ok()?, Scope::Operate).ok()?;
-        Some(describe_unvisited_hosts(&edges, urls, OutageQuery::default()).await)
+        let edges = target.list_edges(&[]).await.ok()?.into_iter().map(|edge| Edge {
+            name: edge.address.name.to_string(),
+            region: edge.address.region.to_string(),
+            api: edge.admin,
+        });
+        Some(describe_unvisited_hosts(&Vec::from_iter(edges), urls, OutageQuery::default()).await)
     };
     for sentence in timeout(HOST_CHECK_TIMEOUT, check).await.ok().flatten().unwrap_or_default() {
         print_notice(&format!("warning: {}", escape_text(&sentence)));
@@ -101,24 +148,18 @@ fn merge_or_fail(views: Vec<SeedView>) -> Result<SeedView, CommandError> {
 
 /// Uploads files directly to the edges, without the control plane.
 async fn run_push(
-    target: &Target,
+    target: &SeedTarget,
     dir: &Path,
     args: &SeedArgs,
     format: Format,
 ) -> Result<(), CommandError> {
     let pin_until =
         args.pin.as_deref().map(parse_pin_time).transpose().map_err(CommandError::Usage)?;
-    let mut edges = Vec::new();
-    for region in &args.regions {
-        edges.extend(target.edges_in(Some(region.as_str())).await?);
-    }
-    if args.regions.is_empty() {
-        edges = target.edges_in(None).await?;
-    }
+    let edges = target.list_edges(&args.regions).await?;
     warn_of_unvisited_hosts(target, &["/"]).await;
     let bar = progress_bar();
     let options = push::PushOptions { ttl: args.ttl, pin_until };
-    let upload = push::push_dir(target, edges, dir, options, &bar);
+    let upload = push::push_dir(edges, dir, options, &bar);
     let sent = LocalSet::new().run_until(upload).await?;
     bar.finish_and_clear();
     write_result(&sent, format, |sent| {
@@ -134,13 +175,16 @@ async fn run_push(
     if sent.failures.is_empty() { Ok(()) } else { Err(incomplete_error()) }
 }
 
-async fn build_order(args: &SeedArgs, target: &Target) -> Result<SeedOrder, CommandError> {
+async fn build_order(args: &SeedArgs, target: &SeedTarget) -> Result<SeedOrder, CommandError> {
     let pin_until =
         args.pin.as_deref().map(parse_pin_time).transpose().map_err(CommandError::Usage)?;
     let (prefixes, plain): (Vec<&String>, Vec<_>) =
         args.urls.iter().partition(|url| url_input::is_prefix(url));
     let plain = plain.into_iter().map(|url| SeedUrl::new(url_input::parse_url(url)?));
     let mut urls: Vec<SeedUrl> = plain.collect::<Result<_, _>>().map_err(CommandError::Usage)?;
+    for url in &mut urls {
+        url.is_start = args.for_outage.is_some() && url.url == "/";
+    }
     if let Some(file) = &args.manifest {
         urls.extend(url_list::read_urls(&file.to_string_lossy(), args.ca.as_deref()).await?);
     }
@@ -167,12 +211,20 @@ async fn build_order(args: &SeedArgs, target: &Target) -> Result<SeedOrder, Comm
             "{unknown} URLs have no known size: assuming that they fit into the caches"
         ));
     }
-    Ok(SeedOrder { urls, regions: args.regions.clone(), pin_until })
+    Ok(SeedOrder {
+        urls,
+        regions: args.regions.clone(),
+        pin_until,
+        for_outage_seconds: args.for_outage.map(|time| time.get().as_secs()),
+        refresh: args.refresh,
+        rate: args.rate,
+    })
 }
 
 /// The paths below `prefix` that the origin of a running `up` lists, with sizes.
-async fn list_prefix(prefix: &str, target: &Target) -> Result<Vec<SeedUrl>, CommandError> {
-    let origins = target.cluster.iter().flat_map(|cluster| &cluster.origins);
+async fn list_prefix(prefix: &str, target: &SeedTarget) -> Result<Vec<SeedUrl>, CommandError> {
+    let cluster = target.as_cluster().and_then(|target| target.cluster.as_ref());
+    let origins = cluster.iter().flat_map(|cluster| &cluster.origins);
     let Some(admin) = origins.filter_map(|origin| origin.admin.as_deref()).next() else {
         let text = "--prefix needs an origin that lists its paths: use --manifest or --sitemap \
                     instead";

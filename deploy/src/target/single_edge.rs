@@ -1,4 +1,4 @@
-//! One edge as the target of `status`, `explain` and `purge`, for setups without a control plane.
+//! One edge as the target of commands such as `status`, `purge` and `seed`, for setups without a control plane.
 //!
 //! # Invariants
 //! - A cluster in the chosen or current directory takes precedence, unless the arguments name an
@@ -25,6 +25,7 @@ use meridian_report::client::error::ClientError;
 use crate::cli::target::TargetArgs;
 use crate::error::CommandError;
 use crate::output::print_notice;
+use crate::running_edges::{RunningEdge, list_running_edges};
 use crate::service_manager::local_url;
 use crate::target::tokens::{Tokens, read_accepted_token};
 use crate::{cluster, discovery};
@@ -65,8 +66,31 @@ impl SingleEdge {
                     is_admin_listener(&edge.client.clone().with_timeout(DETECT_TIMEOUT)).await;
                 Ok(is_edge.unwrap_or(false).then_some(Self { is_control: true, ..edge }))
             }
-            (None, None) => {
-                find_file(args.dir.as_deref()).map(|file| Self::read(&file)).transpose()
+            (None, None) => match find_file(args.dir.as_deref()) {
+                Some(file) => Self::read(&file).map(Some),
+                None => Self::find_running(args.dir.as_deref()),
+            },
+        }
+    }
+
+    /// The edge that runs in `dir` or the current directory, unless that has a cluster.
+    fn find_running(dir: Option<&Path>) -> Result<Option<Self>, CommandError> {
+        let dir = discovery::find_chosen_dir(dir).unwrap_or(Path::new("."));
+        if dir.join(cluster::FILE).exists() {
+            return Ok(None);
+        }
+        match list_running_edges(dir).as_slice() {
+            [] => Ok(None),
+            [RunningEdge { admin, file, .. }] => {
+                print_notice(&format!("using the edge at {admin}"));
+                file.as_deref().map_or_else(|| Self::at(admin), Self::read).map(Some)
+            }
+            several => {
+                let options =
+                    Vec::from_iter(several.iter().map(|edge| format!("--edge {}", edge.admin)));
+                let text =
+                    format!("several edges run in this folder: add {}", options.join(" or "));
+                Err(CommandError::Usage(text))
             }
         }
     }
@@ -137,11 +161,12 @@ impl SingleEdge {
 
     /// A token for `scope`: from the environment, or else from a `[[token]]` of the edge whose file
     /// this user can read.
-    fn find_token(&self, scope: Scope) -> Option<String> {
+    pub(crate) fn find_token(&self, scope: Scope) -> Option<String> {
         let is_standalone = match &self.config {
             Some(config) => config.control.is_none(),
-            // The edge's own word cannot be trusted. Only one without a cluster accepts purges.
-            None => self.is_control || scope == Scope::Purge,
+            // The edge's own word cannot be trusted. Only one without a cluster accepts purges
+            // and seeds.
+            None => self.is_control || matches!(scope, Scope::Purge | Scope::Publish),
         };
         let from_file = || read_accepted_token(&self.config.as_ref()?.token, scope);
         Tokens::for_named_edge(is_standalone).select_for_edge(scope).or_else(from_file)

@@ -34,6 +34,7 @@ pub mod key_history;
 pub(crate) mod lower_tier;
 pub mod memory;
 pub mod not_stored;
+pub mod outage_copies;
 mod pins;
 mod quota;
 #[cfg(test)]
@@ -50,7 +51,7 @@ pub mod withdrawal;
 
 use std::cmp::Reverse;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
 use http::HeaderMap;
@@ -68,6 +69,7 @@ use crate::store::eviction_queue::EvictionClass;
 use crate::store::key::CacheKey;
 use crate::store::key_history::KeyHistory;
 use crate::store::lower_tier::{CopyState, LowerTier};
+use crate::store::outage_copies::split_outage_copy;
 use crate::store::pins::Pins;
 use crate::store::quota::Quotas;
 use crate::store::table::{Table, TableEvent, TableUpdate, TableValue};
@@ -78,7 +80,7 @@ use crate::store::tombstones::Tombstones;
 #[derive(Debug, Clone)]
 enum VariantSet {
     One(CacheObject),
-    /// Several variants. Never empty.
+    /// Several variants, of which an outage copy is the last. Never empty.
     Many(Arc<Vec<CacheObject>>),
 }
 
@@ -157,6 +159,7 @@ pub struct Store {
     /// Records why recent keys left the cache.
     history: KeyHistory,
     pub tombstones: Arc<Tombstones>,
+    has_outage_copies: AtomicBool,
 }
 
 impl Store {
@@ -183,6 +186,7 @@ impl Store {
             replaced,
             history,
             tombstones: Arc::default(),
+            has_outage_copies: AtomicBool::new(false),
         }
     }
 
@@ -216,7 +220,7 @@ impl Store {
         request: &HeaderMap,
         now: Now,
     ) -> Lookup<CacheObject> {
-        let found = match variants {
+        let found = match split_outage_copy(variants).0 {
             [stored] => self.usable_view(key, stored, now).map(|stored| {
                 if stored.head().vary.matches(request) {
                     Lookup::Found(stored)

@@ -32,7 +32,7 @@ pub(crate) mod slice_run;
 mod source_rank;
 mod span;
 pub(crate) mod storing;
-mod stranger;
+pub(crate) mod stranger;
 mod uncompressed;
 mod upstream_order;
 

@@ -10,6 +10,7 @@ pub mod miss_count;
 pub mod owner;
 pub mod password_checks;
 pub mod problems;
+pub mod purge_history;
 pub mod purge_relay;
 pub mod refusals;
 pub(crate) mod request_context;
@@ -83,6 +84,7 @@ use crate::state::keep_alive::KeepAlive;
 use crate::state::limit_log::LimitLog;
 use crate::state::media_checks::MediaChecks;
 use crate::state::password_checks::PasswordChecks;
+use crate::state::purge_history::PurgeHistory;
 use crate::state::purge_relay::PurgeRelay;
 use crate::state::refusals::Refusals;
 use crate::state::seed_queue::SeedQueue;
@@ -95,6 +97,7 @@ use crate::trials::Trials;
 /// The shared state of an edge.
 pub struct Edge {
     pub name: String,
+    pub region: String,
     /// The identity that the edge presents to other nodes.
     pub certificate: Identity,
     /// The edge's entry in `Via`.
@@ -156,6 +159,7 @@ pub struct Edge {
     pub trials: Arc<Trials>,
     /// URLs to fetch before clients request them.
     pub seed_queue: SeedQueue,
+    pub purge_history: PurgeHistory,
     pub memory: Arc<MemoryTracker>,
     pub memory_files: MemoryFiles,
     pub body_memory: BodyMemory,
@@ -278,17 +282,22 @@ impl Edge {
             .map_or_else(|| *PROCESS_KEY, |protocol| protocol.secrets.load().digest)
     }
 
-    /// Applies a purge that only this edge receives.
+    /// Applies a purge that only this edge receives. `by` names its token, or else its sender.
     ///
     /// # Errors
     /// If there is a control plane: the other edges would keep what this one has purged.
-    pub fn purge_locally(&self, purge: &PurgeSpec) -> Result<EdgePurgeReceipt, &'static str> {
+    pub fn purge_locally(
+        &self,
+        purge: &PurgeSpec,
+        by: &str,
+    ) -> Result<EdgePurgeReceipt, &'static str> {
         if self.ready_after.is_some() {
             return Err("this edge has a control plane: send purges to POST /v1/purges of a \
                         control replica, which reaches every edge");
         }
         let epoch =
             self.purger.receive_purge(&self.sites, &self.journal, IncomingPurge::Local(purge));
+        self.purge_history.record(purge, by, epoch, unix_time(self.clock.now().wall));
         Ok(EdgePurgeReceipt { edge: self.name.clone(), epoch })
     }
 

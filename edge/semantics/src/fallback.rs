@@ -94,7 +94,7 @@ pub struct FallbackConditions<'a> {
     pub client: FallbackClient,
     /// Returns [`compute_stale_limit`] for the current rules, which may have raised it.
     pub stale_limit: &'a dyn Fn() -> StaleLimit,
-    /// Returns the `last_resort` of the current rules.
+    /// Returns the `last_resort` of the current rules, or the time of an outage copy.
     pub last_resort: &'a dyn Fn() -> Duration,
 }
 
@@ -178,10 +178,13 @@ enum CopyKind {
     /// A page without a TTL for a request that does not ask for HTML, such as a health check.
     UnaskedPageForGuest,
     UnaskedPageForUser,
+    /// What a seed has kept [for an outage](crate::outage_copy).
+    OutageCopyForGuest,
+    OutageCopyForUser,
 }
 
 /// What `head` needs to replace `cause` for `client`, apart from its age. `LastResort`: only a rule
-/// can allow it. `None`: the origin's answer is better, even if that is an error.
+/// or a seed can allow it. `None`: the origin's answer is better, even if that is an error.
 fn find_needed_permit<F>(
     head: &StoredHead<F>,
     cause: FallbackCause,
@@ -213,6 +216,8 @@ fn find_needed_permit<F>(
             CopyKind::PageForUser => [NO, YES, YES, RULE, NO],
             CopyKind::UnaskedPageForGuest => [NO, RULE, RULE, RULE, RULE],
             CopyKind::UnaskedPageForUser => [NO, RULE, RULE, RULE, NO],
+            CopyKind::OutageCopyForGuest => [NO, RULE, RULE, RULE, RULE],
+            CopyKind::OutageCopyForUser => [NO, RULE, RULE, NO, NO],
         };
     match cause {
         FallbackCause::Slow | FallbackCause::Incomplete => transient,
@@ -234,6 +239,13 @@ fn classify_copy<F>(
     let is_guest = client.kind.is_guest();
     let is_data = head.kind == ContentKind::Other;
     let had_ttl = !head.needs_own_fetch();
+    if head.is_outage_copy() {
+        return match (is_guest, is_data && head.status.is_success()) {
+            (true, _) => CopyKind::OutageCopyForGuest,
+            (false, false) => CopyKind::OutageCopyForUser,
+            (false, true) => CopyKind::DataOfOthers,
+        };
+    }
     // `is_stated` may evaluate rules, so it comes last.
     if is_own && (had_ttl && (is_guest || !is_data) || is_stated()) {
         return CopyKind::Own;

@@ -17,6 +17,7 @@
 //! | [`storable`] | may this response be stored (RFC 9111 §3), and if not, why |
 //! | [`reusable`] | may this stored response be used now, fresh or stale (§4, RFC 5861) |
 //! | [`last_resort`] | responses that are cached for an outage, although §4.2.4 forbids their use |
+//! | [`outage_copy`] | what a seed keeps of any public page for an outage |
 //! | [`freshness`], [`age`] | freshness lifetime (§4.2.1-2) and age (§4.2.3) |
 //! | [`cache_control`], [`targeted`] | directives, and which header takes precedence (RFC 9213) |
 //! | [`vary`], [`language`], [`accept`], [`foreign_origin`] | variant selection (§4.1) |
@@ -79,6 +80,7 @@ pub mod dictionary;
 pub mod validate;
 
 pub mod last_resort;
+pub mod outage_copy;
 pub mod partial;
 pub mod ranges;
 

@@ -199,6 +199,14 @@ pub(crate) fn check_storable(
     Ok(())
 }
 
+/// Whether the directives keep a response from all shared caches.
+pub(crate) fn is_private(directives: &CacheControl, status: StatusCode) -> bool {
+    matches!(
+        check_directives(directives, status, false),
+        Err(NotStored::NoStore | NotStored::Private)
+    )
+}
+
 /// Checks the directives; `authorized` is whether the request had `Authorization`.
 pub(crate) fn check_directives(
     directives: &CacheControl,

@@ -28,6 +28,9 @@ use crate::list;
 use crate::lookup::list_lines;
 use crate::script_request::{DATA_REQUEST, asks_for_data};
 
+/// The selecting header of an [outage copy](crate::outage_copy), on disk and between edges.
+const OUTAGE_COPY: HeaderName = HeaderName::from_static("meridian-outage-copy");
+
 /// `Vary` is `*` or invalid: no later request matches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VaryAny;
@@ -55,6 +58,8 @@ enum SelectingValue {
     Languages(Languages),
     /// The canonical text.
     Text(Box<[u8]>),
+    /// No request has this value.
+    Never,
 }
 
 impl Vary {
@@ -88,6 +93,16 @@ impl Vary {
         }
         let origin = ForeignOrigin::restore(request, response);
         Ok(Self { headers: headers.into(), origin }.with_content_coding(request, response))
+    }
+
+    /// The selection of an outage copy, which no request matches.
+    pub(crate) fn for_outage_copy() -> Self {
+        Self { headers: [(OUTAGE_COPY, SelectingValue::Never)].into(), origin: None }
+    }
+
+    #[inline]
+    pub(crate) fn is_for_outage_copy(&self) -> bool {
+        matches!(*self.headers, [(_, SelectingValue::Never)])
     }
 
     /// Also selects by `Accept-Encoding` if the content is coded but `Vary` does not name it: only
@@ -147,6 +162,7 @@ impl Vary {
             }
             let value = match stored {
                 SelectingValue::Absent => None,
+                SelectingValue::Never => Some(b"1".into()),
                 SelectingValue::Codings(codings) => Some(codings.token().into()),
                 SelectingValue::Coded { codings, rejected_by } => {
                     let codings = codings.join(&b", "[..]);
@@ -186,7 +202,9 @@ impl Vary {
         let heap = |(name, stored): &(HeaderName, SelectingValue)| {
             name.as_str().len()
                 + match stored {
-                    SelectingValue::Absent | SelectingValue::Codings(_) => 0,
+                    SelectingValue::Absent | SelectingValue::Codings(_) | SelectingValue::Never => {
+                        0
+                    }
                     SelectingValue::Coded { codings, .. } => {
                         let text: usize = codings.iter().map(|coding| coding.len()).sum();
                         size_of_val(&**codings) + text
@@ -215,6 +233,8 @@ impl SelectingValue {
     fn from_request(name: &HeaderName, request: &HeaderMap) -> Self {
         if *name == ACCEPT_ENCODING {
             Self::Codings(Codings::from_request(request))
+        } else if *name == OUTAGE_COPY {
+            Self::Never
         } else if request.contains_key(name) && name.as_str() != DATA_REQUEST {
             Self::Text(canonical_value(name, request).collect())
         } else {
@@ -226,6 +246,7 @@ impl SelectingValue {
         match self {
             Self::Absent if name.as_str() == DATA_REQUEST => !asks_for_data(request),
             Self::Absent => !request.contains_key(name),
+            Self::Never => false,
             Self::Codings(codings) => *codings == Codings::from_request(request),
             Self::Coded { codings, rejected_by } => {
                 codings.iter().all(|coding| accepts(request, coding))

@@ -7,6 +7,8 @@ mod effect;
 #[cfg(test)]
 mod tests;
 
+use std::time::Duration;
+
 use http::HeaderMap;
 use http::header::{AUTHORIZATION, SET_COOKIE, VARY};
 
@@ -19,12 +21,13 @@ use crate::freshness::LifetimeSource;
 use crate::identity::ClientIdentity;
 use crate::last_resort;
 use crate::lookup::{has_header, list_lines};
+use crate::outage_copy;
 use crate::policy::Policy;
 use crate::storable::{self, NotStored};
 use crate::stored::{DraftHead, RequestInfo};
 use crate::targeted::{DirectiveSource, EffectiveDirectives};
 use crate::update::Update;
-use crate::vary::{Vary, VaryAny};
+use crate::vary::Vary;
 
 pub use self::accepted::{Draft, StaleUse, Storable};
 pub use self::effect::{CacheEffect, UrlFinding};
@@ -75,6 +78,8 @@ pub enum Source<'a> {
     CacheApi,
     /// The edge's own fetch of an error page, which is used whatever its TTL.
     ErrorPage,
+    /// The stranger's GET for an [outage copy](crate::outage_copy), which is kept for this time.
+    OutageCopy(Duration),
 }
 
 /// The result of [`judge`].
@@ -137,32 +142,14 @@ pub fn judge(
     times: &ExchangeTimes,
 ) -> Verdict {
     let effective = EffectiveDirectives::from_headers(response.headers, policy);
-    let candidate = Candidate { request, source, response, effective: &effective, policy, times };
     let mut last_resort = None;
-    let new = candidate.build_head().and_then(|mut head| {
-        let Err(why) = head.check_reusable(&effective.directives, policy) else {
-            return candidate.check_sharing(head);
-        };
-        if matches!(why, NotStored::NoLifetime | NotStored::NoValidator) {
-            head.require_validation();
-            match source {
-                Source::ErrorPage => return candidate.check_sharing(head),
-                Source::Get | Source::Proven if policy.overrides.last_resort.is_some() => {
-                    let copy = candidate.check_sharing(head).ok();
-                    let copy = copy.filter(|copy| copy.has_last_resort());
-                    last_resort =
-                        copy.map(|copy| Box::new(copy.finish(|| response.headers.clone())));
-                }
-                Source::Get
-                | Source::Proven
-                | Source::Update(_)
-                | Source::Post
-                | Source::Pass
-                | Source::CacheApi => {}
-            }
-        }
-        Err(why)
-    });
+    let new = if let Source::OutageCopy(limit) = source {
+        outage_copy::build_head(request.identity, response, &effective, limit, policy, times)
+            .map(Storable)
+    } else {
+        Candidate { request, source, response, effective: &effective, policy, times }
+            .accept_head(&mut last_resort)
+    };
     Verdict {
         old: UrlFinding::classify(response, &effective.directives, new.is_ok(), times),
         new,
@@ -181,11 +168,33 @@ struct Candidate<'a> {
 }
 
 impl Candidate<'_> {
+    /// Sets `last_resort` if the response is rejected, but may be kept for an outage.
+    fn accept_head(&self, last_resort: &mut Option<Box<Storable>>) -> Result<Draft, NotStored> {
+        let Self { source, response, effective, policy, .. } = *self;
+        let mut head = self.build_head()?;
+        let Err(why) = head.check_reusable(&effective.directives, policy) else {
+            return self.check_sharing(head);
+        };
+        if !matches!(why, NotStored::NoLifetime | NotStored::NoValidator) {
+            return Err(why);
+        }
+        head.require_validation();
+        if matches!(source, Source::ErrorPage) {
+            return self.check_sharing(head);
+        }
+        if matches!(source, Source::Get | Source::Proven) && policy.overrides.last_resort.is_some()
+        {
+            let copy = self.check_sharing(head).ok().filter(|copy| copy.has_last_resort());
+            *last_resort = copy.map(|copy| Box::new(copy.finish(|| response.headers.clone())));
+        }
+        Err(why)
+    }
+
     /// Applies the rules of HTTP (§3).
     fn build_head(&self) -> Result<DraftHead, NotStored> {
         let Self { request, response, effective, policy, times, .. } = *self;
         let update = match self.source {
-            Source::Pass => return Err(NotStored::Method),
+            Source::Pass | Source::OutageCopy(_) => return Err(NotStored::Method),
             Source::Update(update) => Some(update),
             Source::Get | Source::Proven | Source::Post | Source::CacheApi | Source::ErrorPage => {
                 None
@@ -211,7 +220,7 @@ impl Candidate<'_> {
             Some(update) => update.vary.clone(),
             None => Vary::from_headers(request.headers, response.headers, policy.language),
         };
-        let vary = vary.map_err(|VaryAny| NotStored::VaryAny)?;
+        let vary = vary.ok().filter(|vary| !vary.is_for_outage_copy()).ok_or(NotStored::VaryAny)?;
         let info = RequestInfo { vary, authorized };
         let mut head = DraftHead::from_response(response, effective, info, policy, times);
         head.has_user_headers =
@@ -242,9 +251,12 @@ impl Candidate<'_> {
         let is_useful = match source {
             Source::Post => head.lifetime_source.is_explicit() && is_fresh(),
             Source::CacheApi => is_fresh(), // it cannot be revalidated
-            Source::Get | Source::Proven | Source::Update(_) | Source::Pass | Source::ErrorPage => {
-                true
-            }
+            Source::Get
+            | Source::Proven
+            | Source::Update(_)
+            | Source::Pass
+            | Source::ErrorPage
+            | Source::OutageCopy(_) => true,
         };
         if !is_useful {
             return Err(NotStored::NoLifetime);

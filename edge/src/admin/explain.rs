@@ -308,6 +308,7 @@ fn explain_variant(
         refused_tags: list_rejected_tags(&surrogate),
         standing: state_name(state).to_owned(),
         withdrawn: stored.is_withdrawn(),
+        is_outage_copy: head.is_outage_copy(),
         stamp: stored.mark().stamp(),
         selectors: list_matching_selectors(edge, &resource(key), stored),
     }

@@ -39,6 +39,7 @@ use crate::admin::metrics;
 use crate::admin::resolve::ProbeRequest;
 use crate::admin::status::{build_status, list_checked_origins};
 use crate::control_plane::site_updates::SiteRegistry;
+use crate::local_seeds::LocalSeeds;
 
 /// Max body size of a breaker update.
 const MAX_BODY: usize = 4_096;
@@ -58,6 +59,8 @@ pub(crate) struct Admin {
     pub(crate) reloader: Arc<Reloader<EdgeConfig>>,
     pub(crate) sites: Arc<SiteRegistry>,
     pub(crate) require_read_token: bool,
+    /// `None` with a control plane.
+    pub(crate) seeds: Option<Arc<LocalSeeds>>,
 }
 
 /// A request without a body.
@@ -87,8 +90,10 @@ impl Admin {
         stop: CancellationToken,
     ) -> Self {
         let registry = Arc::new(metrics::build_registry(Arc::clone(edge)));
-        let require_read_token = reloader.running().require_read_token;
-        Self { edge: Arc::clone(edge), registry, stop, reloader, sites, require_read_token }
+        let config = reloader.running();
+        let require_read_token = config.require_read_token;
+        let seeds = config.control.is_none().then(|| Arc::new(LocalSeeds::new(edge, &config)));
+        Self { edge: Arc::clone(edge), registry, stop, reloader, sites, require_read_token, seeds }
     }
 
     /// Stores an uploaded response: see `meridian_edge_proxy::seeding::upload`.
@@ -318,7 +323,8 @@ fn list_most_used(edge: &Edge, max: usize) -> Vec<SeedUrl> {
         Some(SeedUrl { size: Some(stored.body().len()), ..url })
     };
     let is_complete = |stored: &CacheObject| {
-        stored.body().is_complete() && stored.head().status == StatusCode::OK
+        let head = stored.head();
+        stored.body().is_complete() && head.status == StatusCode::OK && !head.is_outage_copy()
     };
     edge.store.list_most_used(max, is_complete).into_iter().filter_map(to_seed).collect()
 }

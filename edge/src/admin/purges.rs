@@ -7,7 +7,7 @@ use http_body_util::{BodyExt, Limited};
 use meridian_config::shared::Scope;
 use meridian_control_node::tokens::{Denied, Grant};
 use meridian_control_wire::edge_admin::{EdgePurgeReceipt, SweepReceipt};
-use meridian_control_wire::purge::PurgeSpec;
+use meridian_control_wire::purge::{ListedPurge, PurgeHistory, PurgeSpec};
 use meridian_control_wire::site_purge::{AllowedSite, UnknownNames, restrict_purge};
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_proxy::downstream::body::Body;
@@ -15,11 +15,13 @@ use meridian_edge_proxy::respond::problem;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use crate::admin::handlers::{Admin, AsyncCall, BODY_TIMEOUT, auth_error_response, json_response};
+use crate::admin::handlers::{
+    Admin, AsyncCall, BODY_TIMEOUT, SyncCall, auth_error_response, json_response,
+};
 
 /// Max size of a JSON body. Fits the largest purge: the max number of selectors, with every
 /// character escaped.
-const MAX_JSON_BODY: usize = 1 << 20;
+pub(super) const MAX_JSON_BODY: usize = 1 << 20;
 
 impl Admin {
     /// `POST /v1/purges`.
@@ -44,7 +46,7 @@ impl Admin {
         }
         let mut receipt = EdgePurgeReceipt { edge: self.edge.name.clone(), epoch: 0 };
         for spec in &specs {
-            receipt = match self.edge.purge_locally(spec) {
+            receipt = match self.edge.purge_locally(spec, &grant.name) {
                 Ok(receipt) => receipt,
                 Err(detail) => {
                     return problem(&method, StatusCode::CONFLICT, "has_control_plane", detail);
@@ -52,8 +54,30 @@ impl Admin {
             };
         }
         self.edge.journal.sync_local_purge().await;
-        tracing::info!(by = grant.name, epoch = receipt.epoch, "purge applied at this edge only");
         json_response(&receipt)
+    }
+
+    /// `GET /v1/purges`.
+    pub(super) fn list_purges(&self, call: &SyncCall<'_>) -> Response<Body> {
+        // The list has the purges of all sites.
+        if let Err(denial) = self.authorize(call.headers, Scope::Purge) {
+            return auth_error_response(call.method, &denial);
+        }
+        if self.edge.ready_after.is_some() {
+            let detail = "this edge has a control plane, which has the history: use --control URL";
+            return problem(call.method, StatusCode::CONFLICT, "has_control_plane", detail);
+        }
+        let after = match call.query.strip_prefix("after=").map(str::parse::<u64>) {
+            None if call.query.is_empty() => 0,
+            Some(Ok(after)) => after,
+            _ => {
+                let detail = "the only parameter is after=POSITION";
+                return problem(call.method, StatusCode::BAD_REQUEST, "bad_request", detail);
+            }
+        };
+        let entries = self.edge.purge_history.list_after(after).into_iter();
+        let purges = entries.map(|purge| ListedPurge { purge, edges: None }).collect();
+        json_response(&PurgeHistory { purges, next: None })
     }
 
     fn check_names(&self, spec: &PurgeSpec) -> Result<(), String> {

@@ -14,9 +14,9 @@ use meridian_control_wire::explain::Explanation;
 use meridian_control_wire::function::{FunctionLog, FunctionView};
 use meridian_control_wire::openapi;
 use meridian_control_wire::outage::{OutageQuery, OutageVerdicts, Rehearsal, RehearsalRequest};
-use meridian_control_wire::purge::PurgeSpec;
+use meridian_control_wire::purge::{PurgeHistory, PurgeSpec};
 use meridian_control_wire::reload::ReloadReceipt;
-use meridian_control_wire::seed::SeedUrl;
+use meridian_control_wire::seed::{SeedOrder, SeedUrl, SeedView, Seeds, TOTAL};
 use meridian_control_wire::series::EdgeSeries;
 use meridian_control_wire::site_change::{LossQuery, LossVerdict, SiteInFile, SitePreview};
 use meridian_control_wire::steering::QueryPolicies;
@@ -257,6 +257,47 @@ pub(super) const ROUTES: &[Route] = &[
         .parameters(&[Parameter::query("from", "The number of the first line")])
         .returns::<FunctionLog>(),
         handler: Handler::Immediate(Admin::get_function_log),
+    },
+    Route {
+        endpoint: Endpoint::get("/v1/seeds", "Lists the seeds of an edge without a control plane")
+            .returns::<Seeds>(),
+        handler: Handler::Immediate(Admin::list_seeds),
+    },
+    Route {
+        endpoint: Endpoint::change(
+            "POST",
+            "/v1/seeds",
+            PUBLISH,
+            "Prefetches URLs at this edge, if it has no control plane",
+        )
+        .parameters(&[
+            Parameter::header("Idempotency-Key", "A repeated request starts no other seed"),
+            TOTAL,
+        ])
+        .takes::<SeedOrder>()
+        .statuses(&[202])
+        .returns::<SeedView>(),
+        handler: Handler::Async(|admin, change| Box::pin(admin.create_seed(change))),
+    },
+    Route {
+        endpoint: Endpoint::get("/v1/seeds/{id}", "Shows the progress of a seed")
+            .returns::<SeedView>(),
+        handler: Handler::Immediate(Admin::handle_seed),
+    },
+    Route {
+        endpoint: Endpoint::change("DELETE", "/v1/seeds/{id}", PUBLISH, "Cancels a seed")
+            .returns::<SeedView>(),
+        handler: Handler::Immediate(Admin::handle_seed),
+    },
+    Route {
+        endpoint: Endpoint::get(
+            "/v1/purges",
+            "Lists the last purges of an edge without a control plane, the oldest first",
+        )
+        .access(PURGE)
+        .parameters(&[Parameter::query("after", "Only those after this position")])
+        .returns::<PurgeHistory>(),
+        handler: Handler::Immediate(Admin::list_purges),
     },
     Route {
         endpoint: Endpoint::change(

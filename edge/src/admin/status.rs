@@ -4,6 +4,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use http::header::HOST;
+use http::{HeaderMap, Uri};
 use meridian_control_wire::edge_status::{
     BreakerStatus, CacheStatus, ControlStatus, EdgeStatus, OriginError, OriginStatus, PurgeStatus,
     RequestCounts, SiteStatus,
@@ -54,6 +56,9 @@ pub(crate) fn build_status(edge: &Edge, ready: bool) -> EdgeStatus {
     let checked: HashSet<_> = checked.iter().map(|origin| &origin.name).collect();
     EdgeStatus {
         name: edge.name.clone(),
+        region: edge.region.clone(),
+        listen: edge.authorities.first().cloned().unwrap_or_default(),
+        site_url: find_site_url(edge),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         uptime_seconds: uptime.as_secs_f64(),
         ready,
@@ -88,6 +93,13 @@ pub(crate) fn build_status(edge: &Edge, ready: bool) -> EdgeStatus {
         certificate_expires: edge.certificate.expires_at().map(Timestamp::from_unix),
         process: process_metrics::status(&edge.runtimes),
     }
+}
+
+fn find_site_url(edge: &Edge) -> Option<String> {
+    let sites = edge.sites.load();
+    let mut headers = HeaderMap::new();
+    let scheme = edge.resolve_visit(sites.route_visit(None)?, &mut Uri::default(), &mut headers);
+    Some(format!("{scheme}://{}", headers.get(HOST)?.to_str().ok()?))
 }
 
 fn build_site_status(site: &Site) -> SiteStatus {

@@ -13,7 +13,8 @@ use meridian_control_node::backoff::Backoff;
 use meridian_control_wire::seed::{SeedReport, SeedResult, SeedTask, SeedWork};
 use meridian_edge_proxy::seeding::download::download_page;
 use meridian_edge_proxy::seeding::error_page::PageRequest;
-use meridian_edge_proxy::seeding::{prefetch, upload};
+use meridian_edge_proxy::seeding::task::run_task;
+use meridian_edge_proxy::seeding::upload;
 use meridian_edge_proxy::state::seed_queue::{SeedJob, SeedOrder};
 use meridian_edge_proxy::state::{Core, Edge, RequestSource};
 use tokio::sync::Notify;
@@ -61,11 +62,15 @@ impl Seeder {
         self.wake.notify_one();
     }
 
+    pub(crate) async fn wait_for_tasks(&self) {
+        self.wake.notified().await;
+    }
+
     /// Fetches whenever there are tasks. Cancel-safe.
     pub(crate) async fn run(&self, access: ControlAccess<'_>) -> ! {
         let mut ring = ReplicaRing::new(access.replicas.len(), BACKOFF, &mut rand::rng());
         loop {
-            self.wake.notified().await;
+            self.wait_for_tasks().await;
             let Some(replica) = access.replicas.get(ring.index()) else { pending::<!>().await };
             let Some(identity) = access.identity.borrow().clone() else { continue };
             match self.process_tasks(replica, &identity).await {
@@ -110,7 +115,11 @@ impl Seeder {
     }
 
     /// Fetches all of `tasks`, several at a time. `next_turn` is when the rate allows the next one.
-    async fn fetch_all(&self, tasks: Vec<SeedTask>, next_turn: &mut Instant) -> Vec<SeedResult> {
+    pub(crate) async fn fetch_all(
+        &self,
+        tasks: Vec<SeedTask>,
+        next_turn: &mut Instant,
+    ) -> Vec<SeedResult> {
         let mut results = Vec::with_capacity(tasks.len());
         let mut running = JoinSet::new();
         for task in tasks {
@@ -145,7 +154,7 @@ pub(crate) fn spawn_seed_worker(core: &Arc<Core>) {
             let task_core = Arc::clone(&core);
             drop(core.tasks.spawn(async move {
                 let outcome = match job {
-                    SeedJob::Fetch(task) => prefetch::prefetch_url(&task_core, &task).await,
+                    SeedJob::Fetch(task) => run_task(&task_core, &task).await,
                     SeedJob::Upload(upload) => upload::store_upload(&task_core, *upload).await,
                     SeedJob::ErrorPage(site, path) => {
                         let refresh =

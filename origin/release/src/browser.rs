@@ -11,7 +11,7 @@ use html5gum::{DefaultEmitter, StartTag, Token, Tokenizer};
 
 use crate::css;
 use crate::html::join_base;
-use crate::references::Reference;
+use crate::references::{Reference, add_reference};
 use crate::screen::{matches_media, select_image};
 use crate::url_ref::UrlRef;
 
@@ -233,7 +233,9 @@ impl Page {
             let mut frame =
                 Self { base: self.base.clone(), depth: self.depth + 1, ..Self::default() };
             frame.read_html(html);
-            self.references.extend(frame.references.into_iter().filter(|found| !found.is_link));
+            for found in frame.references.iter().filter(|found| !found.is_link) {
+                add_reference(&mut self.references, &found.base, &found.url, false);
+            }
         }
     }
 
@@ -275,8 +277,7 @@ impl Page {
 
     fn add_reference(&mut self, url: &str, is_link: bool) {
         if !url.is_empty() && !url.starts_with('#') {
-            let base = self.base.clone();
-            self.references.push(Reference { base, url: url.to_owned(), is_link });
+            add_reference(&mut self.references, &self.base, url, is_link);
         }
     }
 }

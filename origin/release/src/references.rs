@@ -4,6 +4,11 @@ use crate::site_url::is_external;
 use crate::url_ref::{UrlRef, UrlRole};
 use crate::{css, html, script};
 
+/// Max references that are read from one response.
+const MAX_REFERENCES: usize = 10_000;
+/// Max length of a reference with its base. No longer URL is requested.
+const MAX_LENGTH: usize = 4_096;
+
 /// The language of a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Syntax {
@@ -37,6 +42,13 @@ pub struct Reference {
     pub is_link: bool,
 }
 
+/// Adds a reference, within limits: each has a copy of a `<base>`, which may be as long as its page.
+pub(crate) fn add_reference(references: &mut Vec<Reference>, base: &str, url: &str, is_link: bool) {
+    if references.len() < MAX_REFERENCES && base.len() + url.len() <= MAX_LENGTH {
+        references.push(Reference { base: base.to_owned(), url: url.to_owned(), is_link });
+    }
+}
+
 /// The references of the response at `path`, in order. Invalid scripts are skipped.
 pub fn list_references(syntax: Syntax, path: &str, text: &str) -> Vec<Reference> {
     let mut references = Vec::new();
@@ -50,7 +62,7 @@ pub fn list_references(syntax: Syntax, path: &str, text: &str) -> Vec<Reference>
         };
         if is_url && !url.is_empty() && !url.starts_with('#') {
             let is_link = matches!(role, UrlRole::Link { .. });
-            references.push(Reference { base: base.to_owned(), url: url.to_owned(), is_link });
+            add_reference(&mut references, base, url, is_link);
         }
         None
     };

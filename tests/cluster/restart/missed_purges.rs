@@ -85,7 +85,7 @@ async fn sites_outside_the_log_lose_only_what_was_purged() {
     check_site_of_the_files(&world, 1).await;
 }
 
-/// The copy does not know what the edge has invalidated since, and no control replica tells it.
+/// The copy does not know what the edge has invalidated since, and no control replica reports that.
 async fn check_older_folder(world: &mut World) {
     world.be_patient("fra-1");
     for path in ["/form", "/tagged"] {

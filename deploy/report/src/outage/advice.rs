@@ -17,6 +17,9 @@ use crate::traffic::wording::explain_reason;
 /// current state.
 pub const PAGES_AND_ASSETS: &str = "when.kind = [\"page\", \"asset\"]";
 
+/// The options of `meridian seed` that keep every public page for an outage.
+pub const CRAWL_FOR_OUTAGE: &str = "--crawl --for-outage 7d";
+
 /// Max paths in one rule.
 const MAX_PATHS: usize = 5;
 
@@ -178,7 +181,7 @@ pub(super) fn format_seed(urls: &[&str], options: &Options) -> Option<String> {
         is_first || length <= MAX_SEED_LENGTH
     };
     let named = Vec::from_iter(urls.iter().copied().filter(is_seedable).take_while(has_room));
-    if named.is_empty() || !options.can_seed {
+    if named.is_empty() {
         return None;
     }
     let (arguments, omitted) = match (&options.sitemap, urls.len() - named.len()) {
@@ -191,6 +194,36 @@ pub(super) fn format_seed(urls: &[&str], options: &Options) -> Option<String> {
         0 => command,
         _ => format!("{command}\n# and {omitted} more, which meridian outage --json lists"),
     })
+}
+
+/// The seed that keeps the pages of `site`, if they fail for a `reason` that an outage copy ends.
+pub(super) fn format_copy_command(
+    reason: &Reason,
+    site: Option<&str>,
+    options: &Options,
+) -> Option<String> {
+    let would_help = match reason {
+        Reason::Other(detail) => detail.starts_with("vary"),
+        _ => matches!(
+            reason,
+            Reason::Cookie
+                | Reason::Expired
+                | Reason::Expires
+                | Reason::Language
+                | Reason::MustRevalidate
+                | Reason::Negotiation
+                | Reason::NoCache
+                | Reason::NoCopy
+                | Reason::NoLifetime
+                | Reason::NoStore
+                | Reason::NoValidator
+                | Reason::Private
+                | Reason::SetCookie
+                | Reason::Variant
+        ),
+    };
+    let start = if site? == "default" { "" } else { " SITE_URL" };
+    would_help.then(|| format!("meridian seed{} {CRAWL_FOR_OUTAGE}{start}", options.flags))
 }
 
 /// The command that reports on `url` itself, at the same cluster.

@@ -10,8 +10,8 @@ use meridian_control_wire::outage::{Fix, Part, Reason, Verdict};
 
 use crate::edges::Edge;
 use crate::outage::advice::{
-    PURGE_AND_SEED, RuleNeeds, advise_on_assets, build_rule, format_check, format_seed,
-    summarize_failure,
+    PURGE_AND_SEED, RuleNeeds, advise_on_assets, build_rule, format_check, format_copy_command,
+    format_seed, summarize_failure,
 };
 use crate::outage::survey::{EdgeFindings, Findings, survey_edges};
 use crate::outage::views::{PageViews, may_be_view};
@@ -401,6 +401,8 @@ fn build_failure(
         advice,
         needs_origin: cause.needs_origin,
         needs_tune,
+        copy_command: format_copy_command(&cause.reason, cause.site, options)
+            .filter(|_| group.page_requests > 0),
     }
 }
 

@@ -273,7 +273,7 @@ fn a_last_resort_rule_names_paths_only_if_the_site_has_other_limits() {
 
 #[test]
 fn seed_commands_quote_urls_and_stay_on_the_site() {
-    let mut options = Options { can_seed: true, ..Options::default() };
+    let mut options = Options::default();
     let urls = ["/a", r"/$(b)'\;", "/c*", "/\u{1b}"];
     let command = format_seed(&urls, &options).unwrap();
     assert_eq!(

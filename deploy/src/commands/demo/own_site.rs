@@ -24,20 +24,22 @@ use meridian_load::crawl::Crawl;
 
 use crate::cli::demo::{DemoArgs, DemoName, OwnSiteArgs};
 use crate::commands::demo::own_site::cdn::{Cdn, Setup};
-use crate::commands::demo::own_site::report::{Report, Row};
+use crate::commands::demo::own_site::report::{Kind, Report, Row};
 use crate::commands::demo::own_site::target::Target;
-use crate::commands::demo::own_site::warm::{Fetcher, warm_cache};
+use crate::commands::demo::own_site::warm::warm_cache;
 use crate::commands::demo::width::print_step;
 use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_file, write_result};
 
 const DEFAULT_REPORT: &str = "meridian-outage.html";
 const DAY: u64 = 86_400;
+/// Copies outlast a few nights on which their seed fails.
+const MIN_DAYS: u64 = 7;
 const MAX_DURATION: HumanDuration = HumanDuration::secs(30 * DAY);
 
 pub(super) async fn run(name: DemoName, url: &str, args: &DemoArgs) -> Result<(), CommandError> {
     let setup = match name {
-        DemoName::Outage => Setup::Outage(None),
+        DemoName::Outage => Setup::Outage,
         DemoName::SlowOrigin | DemoName::Flapping => Setup::Protected,
         _ => {
             let text = "only the demos outage, slow-origin and flapping take a URL";
@@ -68,14 +70,14 @@ pub(super) async fn run(name: DemoName, url: &str, args: &DemoArgs) -> Result<()
     let mut rows = measure_outage(&mut cdn, &crawl, after.get()).await?;
     cdn.stop().await?;
 
-    let last_resort = HumanDuration::secs((after.get().as_secs() / DAY + 1) * DAY);
+    let last_resort = HumanDuration::secs((after.get().as_secs() / DAY + 1).max(MIN_DAYS) * DAY);
     let mut notes = crawl.list_notes();
     if rows.iter().any(Row::is_lost) {
         print_step(&format!(
-            "[fix] Repeating this with last_resort = \"{last_resort}\" for the URLs that failed."
+            "[fix] Repeating this after `meridian seed --for-outage {last_resort}` of the URLs that failed."
         ));
-        let cdn = Cdn::start(&target, Setup::Outage(Some(last_resort))).await?;
-        notes.extend(measure_last_resort(cdn, &mut rows, interval, site_args).await?);
+        let cdn = Cdn::start(&target, Setup::Outage).await?;
+        notes.extend(measure_copies(cdn, &mut rows, last_resort, interval, site_args).await?);
     }
     report::mark_lost_assets(&mut rows, &crawl.resources);
     let report = Report::new(target.start.as_str(), after, last_resort, rows, notes);
@@ -100,31 +102,28 @@ async fn measure_outage(
     Ok(all.map(|((resource, initial), later)| Row::new(resource, &initial, &later)).collect())
 }
 
-/// Fills in `with_last_resort` of the lost URLs. Returns a note if a limit left some of them out.
-async fn measure_last_resort(
+/// Fills in `with_last_resort` of the lost URLs, whose copies are kept for `time`. Returns a note if a
+/// limit left some of them out. `rows` are in the order of the crawl.
+async fn measure_copies(
     mut cdn: Cdn,
     rows: &mut [Row],
+    time: HumanDuration,
     interval: Duration,
     args: &OwnSiteArgs,
 ) -> Result<Option<String>, CommandError> {
-    let mut fetcher = Fetcher::new(interval, args.max_time);
-    let mut warmed = Vec::new();
-    let mut missed = 0;
-    for row in rows.iter_mut().filter(|row| row.is_lost()) {
-        match fetcher.fetch(&cdn, &row.url).await {
-            Ok(response) if response.status == row.before => warmed.push(row),
-            _ => missed += 1,
-        }
-    }
-    let cause = fetcher.stopped.unwrap_or_else(|| "their second request failed".to_owned());
+    let start = rows.iter().position(|row| row.kind == Kind::Page).unwrap_or_default();
+    let lost = Vec::from_iter(rows.iter_mut().enumerate().filter(|(_, row)| row.is_lost()));
+    let urls = lost.iter().map(|(index, row)| (row.url.as_str(), *index < start));
+    let seed = cdn.seed_for_outage(urls, time, interval, args.max_time).await?;
     cdn.cut_link().await?;
     cdn.add_age(args.after.get()).await?;
-    let paths: Vec<&str> = warmed.iter().map(|row| row.url.as_str()).collect();
-    let observations = cdn.observe_all(&paths).await?;
-    for (row, observation) in warmed.into_iter().zip(&observations) {
-        row.add_last_resort(observation);
+    let observations =
+        cdn.observe_all(&Vec::from_iter(lost.iter().map(|(_, row)| &*row.url))).await?;
+    for ((_, row), observation) in lost.into_iter().zip(&observations) {
+        let failure = seed.failures.iter().find(|failure| cdn.find_path(&failure.url) == row.url);
+        row.add_copy(observation, failure.map(|failure| failure.why.clone()));
     }
     cdn.stop().await?;
-    Ok((missed > 0)
-        .then(|| format!("URLs not measured with last_resort, because {cause}: {missed}.")))
+    let missed: u64 = seed.edges.iter().map(|edge| edge.left).sum();
+    Ok((missed > 0).then(|| format!("URLs not seeded, because of --max-time or a 429: {missed}.")))
 }

@@ -32,7 +32,7 @@ pub(super) fn format_page(
     let unit = if report.pages.checked > 0 { pages } else { all };
     let stages = STAGES.map(|time| forecast.find_report(time));
     let mut advice = list_fixes(report);
-    advice.extend(tune);
+    advice.extend(tune.iter().flat_map(|text| text.lines()).map(str::to_owned));
     advice.extend(describe_outlook(report, forecast, args));
     let mut doubts = report.unvisited_hosts.clone();
     doubts.extend(list_caveats(report, args));

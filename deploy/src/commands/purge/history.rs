@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use meridian_config::shared::Scope;
 use meridian_control_wire::purge::{Delivery, PurgeEntry, PurgeHistory, PurgeView};
 use meridian_report::client::error::ClientError;
 use meridian_report::client::{Client, encode_query};
@@ -31,16 +32,18 @@ struct PastPurge {
 
 /// Prints the history.
 pub(crate) fn print_history(args: &HistoryArgs) -> Result<(), CommandError> {
-    let runtime = runtime(1)?;
-    if let Some(edge) =
-        runtime.block_on(SingleEdge::find(args.single.edge.as_deref(), &args.target))?
-    {
-        return Err(edge.refuse("`purge history`"));
-    }
-    let target = Target::discover(&args.target)?;
-    let past =
-        runtime.block_on(fetch_history(&target.control, args.after.as_deref(), args.last))?;
+    let past = runtime(1)?.block_on(list_purges(args))?;
     write_result(&past, Format::from_flag(args.target.json), |past| format_history(past))
+}
+
+async fn list_purges(args: &HistoryArgs) -> Result<Vec<PastPurge>, CommandError> {
+    let after = args.after.as_deref();
+    if let Some(edge) = SingleEdge::find(args.single.edge.as_deref(), &args.target).await? {
+        let newest = fetch_newest(&edge.connect(Scope::Purge).await?, after, args.last).await?;
+        let edges = || Some(Delivery { total: 1, acked: 1, ..Delivery::default() });
+        return Ok(newest.into_iter().map(|purge| PastPurge { purge, edges: edges() }).collect());
+    }
+    fetch_history(&Target::discover(&args.target)?.control, after, args.last).await
 }
 
 async fn fetch_history(

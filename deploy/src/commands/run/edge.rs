@@ -2,6 +2,9 @@
 //! independent of each other.
 
 use std::error::Error;
+use std::fs::File;
+use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 
 use meridian_config::edge::{Edge, Site};
@@ -12,8 +15,11 @@ use meridian_control_node::reload::Reloader;
 use meridian_edge_function::sys::{HAS_SANDBOX, NO_SANDBOX};
 use tokio_util::sync::CancellationToken;
 
+use crate::cli::node::EdgeArgs;
 use crate::commands::run::joined::run_joined;
 use crate::commands::run::upgrade::set_preparation;
+use crate::running_edges::RunningEdge;
+use crate::service_manager::local_url;
 
 /// Why an edge could not start, or stopped.
 #[derive(Debug, thiserror::Error)]
@@ -27,15 +33,17 @@ fn wrap_error(error: impl Error + Send + Sync + 'static) -> EdgeError {
 /// Runs the edge with the configuration of `reloader` until `stop`.
 pub(crate) async fn run_edge(
     reloader: Arc<Reloader<Edge>>,
+    args: &EdgeArgs,
     stop: CancellationToken,
 ) -> Result<(), EdgeError> {
     check_sandbox(&reloader.running()).map_err(|reason| EdgeError(reason.into()))?;
-    let Edge { acme, identity, .. } = reloader.running();
+    let Edge { acme, identity, control, .. } = reloader.running();
     let acme_orders = acme.as_ref().map(EdgeAcmeClient::open).transpose().map_err(wrap_error)?;
     meridian_edge::set_file_server(meridian_origin::file_server::serve_directory);
     let bound =
         meridian_edge::bind(&reloader.running()).map_err(wrap_error)?.with_reloader(reloader);
     set_preparation(bound.prepare_upgrade());
+    let _record = control.is_none().then(|| record_edge(args, bound.addresses().admin));
     let Some(acme_orders) = acme_orders else {
         let running = run_joined(identity, bound.identity(), bound.replicas(), bound.serve(stop));
         return running.await.map_err(wrap_error);
@@ -46,6 +54,18 @@ pub(crate) async fn run_edge(
         Ok(())
     };
     tokio::try_join!(bound.serve(stop), acme_task).map(drop).map_err(wrap_error)
+}
+
+/// Lets commands in its folder find an edge without a control plane. If that fails, they need `--edge`.
+fn record_edge(args: &EdgeArgs, admin: SocketAddr) -> Option<File> {
+    let files = args.files.iter().chain(&args.config).filter_map(|file| file.canonicalize().ok());
+    let folders = files.filter_map(|file| file.parent().map(Path::to_owned));
+    let edge = RunningEdge {
+        admin: local_url(admin),
+        file: args.config.as_ref().and_then(|file| file.canonicalize().ok()),
+        folders: folders.chain(Path::new(".").canonicalize()).collect(),
+    };
+    edge.write_record().inspect_err(|error| tracing::debug!(%error, "cannot record this edge")).ok()
 }
 
 /// Rejects a configuration whose functions could not run. Functions deployed later fail to load

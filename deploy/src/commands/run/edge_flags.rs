@@ -43,6 +43,9 @@ pub(crate) fn edge_for_origin(origin: &str, args: &SiteArgs) -> Result<Edge, Com
     if let Some(capacity) = args.capacity {
         edge.cache = Cache::with_capacity(capacity);
     }
+    if let Some(disk) = describe_disk(args)? {
+        edge.disk = Some(parse_unchecked(&disk.to_string(), SOURCE_NAME)?);
+    }
     check(&edge, SOURCE_NAME)?;
     Ok(edge)
 }
@@ -73,6 +76,9 @@ pub(crate) fn load_site_files(args: &EdgeArgs) -> Result<Arc<Reloader<Edge>>, Co
     set("listen", json!(read_listener("--listen", listen)?));
     set("admin", json!(read_listener("--admin", site.admin.as_deref().unwrap_or(DEFAULT_ADMIN))?));
     set("cache", json!(site.capacity.map(Cache::with_capacity).unwrap_or_default()));
+    if let Some(disk) = describe_disk(site)? {
+        set("disk", json!(disk));
+    }
     if acme.email.is_some() {
         let keys = [
             ("contact", &acme.email),
@@ -92,6 +98,16 @@ pub(crate) fn load_site_files(args: &EdgeArgs) -> Result<Arc<Reloader<Edge>>, Co
     let text = toml::to_string(&edge)
         .map_err(|error| CommandError::Failed(format!("{SOURCE_NAME}: {error}")))?;
     Ok(Reloader::from_text(text, Path::new(SOURCE_NAME))?)
+}
+
+/// The table `[disk]` for `--disk`.
+fn describe_disk(args: &SiteArgs) -> Result<Option<Table>, CommandError> {
+    let Some(dir) = &args.disk else { return Ok(None) };
+    let folder =
+        std::path::absolute(dir).ok().and_then(|dir| dir.into_os_string().into_string().ok());
+    let folder =
+        folder.ok_or_else(|| CommandError::Usage("--disk needs a path in UTF-8".to_owned()))?;
+    Ok(Some(Table::from_iter([("folder".to_owned(), folder.into())])))
 }
 
 pub(crate) fn read_listener(option: &str, text: &str) -> Result<String, CommandError> {

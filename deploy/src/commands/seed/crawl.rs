@@ -10,20 +10,24 @@ use std::mem::take;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{ACCEPT, USER_AGENT};
+use http::header::{ACCEPT, CONTENT_TYPE, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method};
+use indicatif::{ProgressBar, ProgressStyle};
+use meridian_control_wire::edge_status::EdgeStatus;
 use meridian_control_wire::seed::{SeedUrl, Seeds};
+use meridian_edge::decode_bytes;
 use meridian_load::crawl::{Crawl, FetchResult, MAX_BODY, Resource, Response, extract_path};
+use meridian_origin_release::references::Syntax;
 use meridian_report::client::Client;
 use meridian_report::client::error::ClientError;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 use url::Url;
 
 use crate::cli::seed::SeedArgs;
 use crate::commands::seed::retry::with_retries;
+use crate::commands::seed::target::{SeedTarget, SeededEdge};
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
-use crate::target::Target;
 
 /// Timeout of one request. Longer than the default origin timeouts, whose errors say more.
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -32,16 +36,16 @@ const PURGE_DELIVERY: Duration = Duration::from_secs(1);
 /// Browsers request it without a reference.
 const FAVICON: &str = "/favicon.ico";
 
-/// The cacheable pages and assets that `starts` lead to, or else `/`.
+/// The cacheable or, for an outage, the public pages and assets that `starts` lead to, or else `/`.
 pub(super) async fn crawl_sites(
     starts: &[SeedUrl],
     args: &SeedArgs,
-    target: &Target,
+    target: &SeedTarget,
 ) -> Result<Vec<SeedUrl>, CommandError> {
-    let edges = target.edges_in(args.regions.first().map(|region| region.as_str())).await?;
-    let edge = edges.first().map_or("", |edge| &edge.url);
-    let default_site =
-        target.cluster.as_ref().and_then(|cluster| cluster.site.as_deref()).unwrap_or(edge);
+    let edges = target.list_edges(&args.regions).await?;
+    let Some(first_edge) = edges.first() else { return Ok(Vec::new()) };
+    let edge = &first_edge.address.url;
+    let default_site = find_default_site(target, first_edge).await;
     let mut starts = Vec::from_iter(starts.iter().map(|start| start.url.as_str()));
     if starts.is_empty() {
         starts.push("/");
@@ -58,14 +62,15 @@ pub(super) async fn crawl_sites(
         let prefix = if is_path { String::new() } else { url.origin().ascii_serialization() };
         sites.entry(prefix).or_default().push(url);
     }
-    wait_for_repeated_purge(&target.control).await?;
+    wait_for_repeated_purge(&target.api).await?;
     let mut urls = Vec::new();
     for (prefix, starts) in sites {
         let Some((first, others)) = starts.split_first() else { continue };
-        let is_direct = prefix.starts_with("https:");
-        let client = Client::for_site(if is_direct { &prefix } else { edge }, args.ca.as_deref())?;
+        let origin = first.origin().ascii_serialization();
+        let address = if first.scheme() == "https" { &origin } else { edge };
+        let client = Client::for_site(address, args.ca.as_deref())?;
         let mut crawl = crawl_site(client, first, others, args).await?;
-        urls.extend(select_urls(&mut crawl, &prefix));
+        urls.extend(select_urls(&mut crawl, &prefix, args.for_outage.is_some()));
         crawl.list_notes().iter().for_each(|note| print_notice(note));
     }
     if urls.is_empty() {
@@ -73,6 +78,16 @@ pub(super) async fn crawl_sites(
         return Err(CommandError::Failed(text.to_owned()));
     }
     Ok(urls)
+}
+
+/// The scheme and host that a path stands for.
+async fn find_default_site(target: &SeedTarget, edge: &SeededEdge) -> String {
+    let cluster = target.as_cluster().and_then(|target| target.cluster.as_ref());
+    if let Some(site) = cluster.and_then(|cluster| cluster.site.clone()) {
+        return site;
+    }
+    let status = edge.admin.get::<EdgeStatus>("/v1/status").await.ok();
+    status.and_then(|status| status.site_url).unwrap_or_else(|| edge.address.url.clone())
 }
 
 /// A crawl usually follows a purge. Its repetition would make the seeded responses stale, and until
@@ -95,7 +110,21 @@ async fn crawl_site(
 ) -> Result<Crawl, CommandError> {
     let client = client.with_host(first.authority()).with_timeout(TIMEOUT);
     let client = client.with_max_size(MAX_BODY.to_usize()).with_keep_alive(1);
-    let fetch = async |path: &str| fetch_as_guest(&client, path).await;
+    let interval = args.rate.map(|rate| Duration::from_secs_f64(1.0 / rate)).unwrap_or_default();
+    let progress = ProgressBar::no_length();
+    if let Ok(style) = ProgressStyle::with_template("{human_pos} URLs  {wide_msg}") {
+        progress.set_style(style);
+    }
+    let fetch = async |path: &str| {
+        progress.set_message(path.to_owned());
+        let next_turn = Instant::now() + interval;
+        let result = fetch_as_guest(&client, path).await;
+        progress.inc(1);
+        if !interval.is_zero() && !result.as_ref().is_ok_and(is_hit) {
+            sleep_until(next_turn).await;
+        }
+        result
+    };
     print_notice(&format!("crawling up to {} pages from {first}", args.max_pages));
     let mut crawl = Crawl::new(first, "");
     others.iter().for_each(|url| crawl.queue_page(extract_path(url)));
@@ -103,7 +132,23 @@ async fn crawl_site(
     started.map_err(|cause| CommandError::Failed(format!("cannot crawl {first}: {cause}")))?;
     crawl.visit_page(FAVICON.to_owned(), &fetch).await;
     crawl.follow_links(args.max_pages, &fetch).await;
+    progress.finish_and_clear();
     Ok(crawl)
+}
+
+fn is_hit(response: &Response) -> bool {
+    let lines = response.headers.get_all("cache-status").iter();
+    lines.filter_map(|line| line.to_str().ok()).any(|line| has_parameter(line, &["hit"]))
+}
+
+/// Decodes a response with references. Some origins compress whatever the request accepts.
+pub(crate) fn decode_response(mut response: Response) -> FetchResult {
+    let content_type = response.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    if content_type.and_then(Syntax::from_content_type).is_some() {
+        response.body = decode_bytes(&response.body, &response.headers, MAX_BODY.to_usize())
+            .map_err(|_invalid| format!("the response cannot be decoded within {MAX_BODY}"))?;
+    }
+    Ok(response)
 }
 
 async fn fetch_as_guest(client: &Client, path: &str) -> FetchResult {
@@ -113,7 +158,7 @@ async fn fetch_as_guest(client: &Client, path: &str) -> FetchResult {
         (ACCEPT, HeaderValue::from_static("text/html,*/*;q=0.8")),
     ]);
     match client.exchange(Method::GET, path, &headers, Bytes::new()).await {
-        Ok((status, headers, body)) => Ok(Response { status, headers, body }),
+        Ok((status, headers, body)) => decode_response(Response { status, headers, body }),
         Err(ClientError::Url { .. }) => Err("the URL is invalid".to_owned()),
         Err(ClientError::Protocol { .. } | ClientError::InvalidBody { .. }) => {
             Err(format!("the response is incomplete or larger than {MAX_BODY}"))
@@ -124,22 +169,32 @@ async fn fetch_as_guest(client: &Client, path: &str) -> FetchResult {
 
 /// Most sites link to a login or a missing page, which must not fail the seed. A server error must,
 /// unless the edges' own attempts succeed.
-fn select_urls(crawl: &mut Crawl, prefix: &str) -> Vec<SeedUrl> {
+fn select_urls(crawl: &mut Crawl, prefix: &str, is_for_outage: bool) -> Vec<SeedUrl> {
     let mut urls = Vec::new();
-    for resource in take(&mut crawl.resources) {
+    let resources = take(&mut crawl.resources);
+    // The crawl has followed the redirects of the start URL first.
+    let starts = resources.iter().take_while(|resource| resource.status.is_redirection()).count();
+    for (index, resource) in resources.into_iter().enumerate() {
         let status = resource.status;
         if status.is_server_error() {
             print_notice(&format!("{} answered {status}: its links are unknown", resource.path));
         }
-        let cause = if status.is_client_error() {
-            format!("the response is {status}")
-        } else if !status.is_server_error() && !is_cacheable(&resource) {
-            "they may not be cached (see `meridian explain URL`)".to_owned()
-        } else if let Ok(url) = SeedUrl::new(format!("{prefix}{}", resource.path)) {
-            urls.push(url);
-            continue;
-        } else {
-            "the URL is too long".to_owned()
+        let is_start = is_for_outage && index < starts;
+        let obstacle = match status {
+            _ if status.is_client_error() => Some(format!("the response is {status}")),
+            _ if status.is_server_error() => None,
+            _ if is_for_outage => find_copy_obstacle(&resource, is_start).map(str::to_owned),
+            _ if is_cacheable(&resource) => None,
+            _ => Some("they may not be cached (see `meridian explain URL`)".to_owned()),
+        };
+        let url = SeedUrl::new(format!("{prefix}{}", resource.path));
+        let cause = match (obstacle, url) {
+            (Some(obstacle), _) => obstacle,
+            (None, Err(_)) => "the URL is too long".to_owned(),
+            (None, Ok(url)) => {
+                urls.push(SeedUrl { is_start, ..url });
+                continue;
+            }
         };
         if resource.path != FAVICON {
             crawl.skip_path(resource.path, &cause);
@@ -148,11 +203,27 @@ fn select_urls(crawl: &mut Crawl, prefix: &str) -> Vec<SeedUrl> {
     urls
 }
 
+/// Why `resource` gets no outage copy.
+fn find_copy_obstacle(resource: &Resource, is_start: bool) -> Option<&'static str> {
+    if has_parameter(&resource.cache_status, &["fwd=bypass"]) {
+        return Some("they bypass the cache");
+    }
+    match resource.status.as_u16() {
+        200 | 301 | 308 => None,
+        302 | 303 | 307 if is_start => None,
+        302 | 303 | 307 => Some("a temporary redirect may lead to a login"),
+        _ => Some("the response is neither a 200 nor a redirect"),
+    }
+}
+
 /// Without `Cache-Status`, only the seed can tell.
 fn is_cacheable(resource: &Resource) -> bool {
     if resource.cache_status.is_empty() {
         return resource.status.is_success();
     }
-    let mut parameters = resource.cache_status.split([';', ',']).map(str::trim);
-    parameters.any(|it| ["hit", "stored", "collapsed"].contains(&it))
+    has_parameter(&resource.cache_status, &["hit", "stored", "collapsed"])
+}
+
+fn has_parameter(cache_status: &str, wanted: &[&str]) -> bool {
+    cache_status.split([';', ',']).any(|parameter| wanted.contains(&parameter.trim()))
 }

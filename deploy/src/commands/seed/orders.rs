@@ -1,4 +1,4 @@
-//! Submits seed orders to the control plane. A large seed is split into several orders, which are
+//! Submits seed orders to the control plane or a single edge. A large seed is split into several orders, which are
 //! shown as one.
 //!
 //! # Invariants
@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use indicatif::ProgressBar;
-use meridian_control_wire::seed::{SeedOrder, SeedProgress, SeedState, SeedUrl, SeedView, Seeds};
+use meridian_control_wire::seed::{SeedOrder, SeedProgress, SeedState, SeedView, Seeds};
 use meridian_report::client::Client;
 use tokio::time::sleep;
 
@@ -23,12 +23,12 @@ const MAX_SIZE: usize = 1 << 20;
 const MAX_ORDERS: usize = 50;
 
 /// Splits `seed` into orders, and sends each until it is accepted or rejected.
-pub(super) async fn submit_orders(
+pub(crate) async fn submit_orders(
     control: &Client,
     seed: SeedOrder,
     key: &str,
 ) -> Result<Vec<SeedView>, CommandError> {
-    let total = seed.urls.iter().map(SeedUrl::min_memory).fold(0, u64::saturating_add);
+    let total = seed.min_memory();
     let orders = if seed.urls.len() > 1 {
         let limits: Seeds = with_retries(async || control.get("/v1/seeds").await).await?;
         let urls = limits.max_urls.unwrap_or(MAX_URLS);
@@ -120,7 +120,7 @@ pub(super) async fn cancel_orders(
 }
 
 /// Waits until all orders end. Edges process the oldest first.
-pub(super) async fn wait_for_orders(
+pub(crate) async fn wait_for_orders(
     control: &Client,
     mut views: Vec<SeedView>,
     bar: &ProgressBar,
@@ -214,7 +214,11 @@ mod tests {
 
     fn order(count: usize) -> SeedOrder {
         let urls = (0..count).map(|number| SeedUrl::new(format!("/{number:05}")).unwrap());
-        SeedOrder { urls: urls.collect(), regions: vec!["fra".parse().unwrap()], pin_until: None }
+        SeedOrder {
+            urls: urls.collect(),
+            regions: vec!["fra".parse().unwrap()],
+            ..SeedOrder::default()
+        }
     }
 
     fn view(id: &str, state: &str, stored: u64) -> Value {

@@ -28,8 +28,9 @@ use tokio::task::{JoinSet, spawn_blocking};
 
 use crate::commands::publish::site_dir::SiteDir;
 use crate::commands::seed::retry::with_retries;
+use crate::commands::seed::target::SeededEdge;
 use crate::error::{CommandError, error_chain};
-use crate::target::{EdgeAddress, Target};
+use crate::target::EdgeAddress;
 
 /// Concurrent uploads per edge.
 const WORKERS_PER_EDGE: usize = 4;
@@ -78,15 +79,13 @@ struct FileQueue {
 
 /// Uploads all files below `dir` to `edges`. Runs within a `LocalSet`.
 pub(super) async fn push_dir(
-    target: &Target,
-    edges: Vec<EdgeAddress>,
+    edges: Vec<SeededEdge>,
     dir: &Path,
     options: PushOptions,
     bar: &ProgressBar,
 ) -> Result<PushResult, CommandError> {
     let mut receivers = Vec::new();
-    for edge in edges {
-        let admin = target.edge_operator(&edge)?;
+    for SeededEdge { address: edge, admin } in edges {
         let store: StoreView = with_retries(async || admin.get("/v1/store").await).await?;
         let cursor = store.cursor.and_then(|cursor| HeaderValue::from_str(cursor.as_str()).ok());
         receivers.push(PushTarget {

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use meridian_config::units::HumanDuration;
 use meridian_edge_semantics::content_kind::ContentKind;
+use meridian_report::outage::advice::CRAWL_FOR_OUTAGE;
 use meridian_report::text::quote_word;
 
 use crate::commands::tune::causes::{format_share, list_cause_lines};
@@ -79,6 +80,11 @@ fn describe_outage(evidence: &Evidence, plan: &Plan<'_>) -> Option<String> {
     if lost > 0 {
         let lost = format_count(lost as u64, "page");
         text.push_str(&format!("\nA login or a form purges {lost}, and only the next guest's request restores the copy."));
+    }
+    if lost > 0 || !pages.is_empty() {
+        text.push_str(&format!(
+            "\nTo keep every public page, run: meridian seed {CRAWL_FOR_OUTAGE}"
+        ));
     }
     Some(text)
 }

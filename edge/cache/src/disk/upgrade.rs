@@ -171,7 +171,7 @@ impl Predecessor {
             for change in serde_json::from_str(&line).unwrap_or_else(|_| vec![LateChange::Unknown])
             {
                 match change {
-                    LateChange::Withdrawal(key) => store.repeat_withdrawal(&key),
+                    LateChange::Withdrawal(key) => store.remove_page(&key),
                     LateChange::Tombstone { name, age, spared, was_cached } => {
                         let tombstone = Tombstone::from_age(clock.mono(), age, spared, was_cached);
                         store.tombstones.record(&name.as_str().into(), tombstone);

@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use crate::purge::prefix_lengths::PrefixCounts;
 use crate::purge::selector::{Group, PurgeReach, PurgeStrength, Resource, Selector};
 use crate::purge::selector_hashes::SelectorHashes;
-use crate::purge::selector_table::{Entry, NewestEpochs, PruneLimits, SelectorTable};
+use crate::purge::selector_table::{Entry, Exemptions, NewestEpochs, PruneLimits, SelectorTable};
 use crate::purge::sync::{AtomicU64, Mutex, Ordering};
 
 /// Sentinels that replace the epoch in a [`PurgeMark`], so that the selector of its soft or hard
@@ -55,14 +55,14 @@ pub enum PurgeState {
 }
 
 /// What purges need to know about a response besides its URL: its hashed tags and groups, and
-/// whether it is immutable. Cheap to clone.
+/// which purges spare it. Cheap to clone.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tags(Option<Arc<TagData>>);
 
 #[derive(Debug, PartialEq, Eq)]
 struct TagData {
     hashes: Box<[u64]>,
-    is_immutable: bool,
+    exemptions: Exemptions,
 }
 
 impl Tags {
@@ -71,18 +71,30 @@ impl Tags {
     }
 
     pub fn is_immutable(&self) -> bool {
-        self.0.as_ref().is_some_and(|data| data.is_immutable)
+        self.exemptions().is_immutable
+    }
+
+    fn exemptions(&self) -> Exemptions {
+        self.0.as_ref().map(|data| data.exemptions).unwrap_or_default()
+    }
+
+    /// The same tags for an outage copy.
+    #[must_use]
+    pub fn to_outage_copy(&self) -> Self {
+        let exemptions = Exemptions { is_outage_copy: true, ..self.exemptions() };
+        Self(Some(Arc::new(TagData { hashes: self.hashes().into(), exemptions })))
     }
 
     /// The same tags for an immutable response.
     #[must_use]
     pub fn to_immutable(&self) -> Self {
+        const IMMUTABLE: Exemptions = Exemptions { is_immutable: true, is_outage_copy: false };
         // Most assets have no tags, and share one allocation.
         static UNTAGGED: LazyLock<Arc<TagData>> =
-            LazyLock::new(|| Arc::new(TagData { hashes: Box::default(), is_immutable: true }));
+            LazyLock::new(|| Arc::new(TagData { hashes: Box::default(), exemptions: IMMUTABLE }));
         Self(Some(match self.hashes() {
             [] => Arc::clone(&UNTAGGED),
-            hashes => Arc::new(TagData { hashes: hashes.into(), is_immutable: true }),
+            hashes => Arc::new(TagData { hashes: hashes.into(), exemptions: IMMUTABLE }),
         }))
     }
 
@@ -99,10 +111,9 @@ impl Tags {
 
 impl From<Vec<u64>> for Tags {
     fn from(hashes: Vec<u64>) -> Self {
-        Self(
-            (!hashes.is_empty())
-                .then(|| Arc::new(TagData { hashes: hashes.into(), is_immutable: false })),
-        )
+        Self((!hashes.is_empty()).then(|| {
+            Arc::new(TagData { hashes: hashes.into(), exemptions: Exemptions::default() })
+        }))
     }
 }
 
@@ -616,7 +627,7 @@ impl Epochs {
 
     /// The newest epochs of all matching selectors.
     pub fn newest(&self, resource: &Resource<'_>, tags: &Tags) -> NewestEpochs {
-        self.table.newest(resource, tags.hashes(), tags.is_immutable())
+        self.table.newest(resource, tags.hashes(), tags.exemptions())
     }
 
     /// The newest epochs of the purges of one selector that have this `reach`.

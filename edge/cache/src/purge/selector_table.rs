@@ -51,6 +51,15 @@ impl NewestEpochs {
     }
 }
 
+/// Which of the matching purges spare a response.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Exemptions {
+    pub(crate) is_immutable: bool,
+    /// It outlasts an invalidation of its URL. Otherwise each login would cost the home page its
+    /// copy, which only the next seed restores.
+    pub(crate) is_outage_copy: bool,
+}
+
 /// One selector of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
@@ -224,17 +233,18 @@ impl SelectorTable {
         &self,
         resource: &Resource<'_>,
         tags: &[u64],
-        is_immutable: bool,
+        exemptions: Exemptions,
     ) -> NewestEpochs {
         let mut newest = NewestEpochs::default();
-        let mut read = |hash| {
-            let twin = (!is_immutable).then(|| SelectorHashes::except_immutable(hash));
-            newest.raise(self.find(hash, twin));
+        let mut read = |hash, has_invalidations| {
+            let twin = (!exemptions.is_immutable).then(|| SelectorHashes::except_immutable(hash));
+            newest.raise(self.find(hash, twin, has_invalidations));
         };
         for tag in tags {
-            read(*tag);
-            read(SelectorHashes::site_tag(resource.site, *tag));
+            read(*tag, true);
+            read(SelectorHashes::site_tag(resource.site, *tag), true);
         }
+        let mut read = |hash| read(hash, !exemptions.is_outage_copy);
         let targets = resource.add_folded_targets();
         let resource = Resource { target: &targets, ..*resource };
         for resource in resource.split_targets() {
@@ -262,7 +272,7 @@ impl SelectorTable {
         reach: PurgeReach,
     ) -> NewestEpochs {
         let entry = self.entry(selector, reach, NewestEpochs::default());
-        entry.map_or_else(|| self.newest_global(), |(hash, _)| self.find(hash, None))
+        entry.map_or_else(|| self.newest_global(), |(hash, _)| self.find(hash, None, true))
     }
 
     /// The prefixes of `resource` that the table may have; a whole site counts as the empty prefix.
@@ -332,10 +342,11 @@ impl SelectorTable {
     }
 
     /// The newest epochs of the entries with `hash`, and with `twin` in the same shard.
-    fn find(&self, hash: u64, twin: Option<u64>) -> NewestEpochs {
+    fn find(&self, hash: u64, twin: Option<u64>, has_invalidations: bool) -> NewestEpochs {
         let shard = self.shard(hash).read();
         let twin = twin.and_then(|twin| shard.purges.get(&twin));
-        let entries = [shard.purges.get(&hash), shard.invalidations.get(&hash), twin];
+        let invalidation = shard.invalidations.get(&hash).filter(|_| has_invalidations);
+        let entries = [shard.purges.get(&hash), invalidation, twin];
         let mut newest = NewestEpochs::default();
         for entry in entries.into_iter().flatten() {
             newest.raise(entry.newest);

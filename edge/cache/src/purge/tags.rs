@@ -37,7 +37,8 @@ pub fn hash_labels<'r>(
     head: &StoredHead,
 ) -> Tags {
     let tags = hash_all(epochs, resource, surrogate, &head.headers, &list_groups(head));
-    if is_immutable(head.status, &head.headers) { tags.to_immutable() } else { tags }
+    let tags = if is_immutable(head.status, &head.headers) { tags.to_immutable() } else { tags };
+    if head.is_outage_copy() { tags.to_outage_copy() } else { tags }
 }
 
 /// Whether `--except-immutable` keeps a response with these `headers`, as rules have left them.

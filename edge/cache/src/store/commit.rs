@@ -138,18 +138,21 @@ impl Store {
                 Some(MergeAction::KeepOld) => return TableUpdate::Keep,
                 Some(MergeAction::Combine(combined)) => combined.stored,
             };
+            let is_copy = new.head().is_outage_copy();
             variants.retain(|old| {
                 let is_replaced = old.head().vary == *vary
                     || Some(&old.head().vary) == former_vary.as_ref()
-                    || reusable::shadows(old.head(), new.head(), request);
+                    || !is_copy && reusable::shadows(old.head(), new.head(), request);
                 self.replaced.fetch_add((is_replaced && is_purged(old)).into(), Ordering::Relaxed);
                 !is_replaced
             });
+            let copy = variants.pop_if(|last| last.head().is_outage_copy());
             // Variants are in insertion order, so this evicts the oldest.
-            while variants.len() >= self.max_variants {
+            while !is_copy && variants.len() >= self.max_variants {
                 variants.remove(0);
             }
             variants.push(new);
+            variants.extend(copy);
             VariantSet::from_variants(variants).map_or(TableUpdate::Keep, TableUpdate::Put)
         });
         stored

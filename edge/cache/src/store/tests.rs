@@ -299,7 +299,10 @@ fn a_withdrawal_hides_all_variants_and_voids_running_fetches() {
 
     let overtaken = store.issue_ticket(&key);
     refuse();
-    assert_eq!(store.reinstate(&key, &overtaken, http::StatusCode::OK), None);
-    assert_eq!(store.reinstate(&key, &store.issue_ticket(&key), http::StatusCode::OK), Some(2));
+    assert_eq!(store.reinstate(&key, &overtaken, |_| true), None);
+    assert_eq!(
+        store.reinstate(&key, &store.issue_ticket(&key), |head| head.status == 200),
+        Some(2)
+    );
     assert_eq!(found(&store, "paid", now), "ttl=3600");
 }

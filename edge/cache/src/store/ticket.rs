@@ -11,6 +11,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use foldhash::fast::RandomState;
+use http::StatusCode;
 use parking_lot::{Mutex, MutexGuard};
 
 const SHARDS: usize = 16;
@@ -21,6 +22,9 @@ type Shard = HashMap<u64, KeyState, RandomState>;
 struct KeyState {
     tickets: usize,
     withdrawals: u64,
+    /// The status of the responses that have caused all withdrawals after `status_since`.
+    status: Option<StatusCode>,
+    status_since: u64,
 }
 
 /// The keys that have tickets, by their hash.
@@ -41,10 +45,14 @@ impl Tickets {
     }
 
     /// Voids all tickets of `key` except `own`, the ticket of the request whose response caused the
-    /// withdrawal.
-    pub(super) fn void_others(&self, key: &str, own: &Ticket) {
+    /// withdrawal, with this `status`.
+    pub(super) fn void_others(&self, key: &str, own: &Ticket, status: Option<StatusCode>) {
         let hash = self.hasher.hash_one(key);
         if let Some(state) = self.lock(hash).get_mut(&hash) {
+            if state.status != status {
+                state.status = status;
+                state.status_since = state.withdrawals;
+            }
             state.withdrawals += 1;
             if let Some(own) = own.0.as_ref().filter(|own| own.hash == hash) {
                 own.withdrawals.store(state.withdrawals, Relaxed);
@@ -89,6 +97,18 @@ impl Ticket {
         })
     }
 
+    /// Makes the ticket valid again if only responses with `status` have voided it. On a busy page that
+    /// is private or redirects, each guest's response would otherwise prevent the first outage copy.
+    pub fn excuse_status(&self, status: StatusCode) {
+        let Some(issued) = &self.0 else { return };
+        if let Some(state) = issued.tickets.lock(issued.hash).get(&issued.hash)
+            && state.status == Some(status)
+            && state.status_since <= issued.withdrawals.load(Relaxed)
+        {
+            issued.withdrawals.store(state.withdrawals, Relaxed);
+        }
+    }
+
     pub(super) fn allows_write(&self) -> bool {
         self.0.is_some() && !self.is_void()
     }
@@ -125,12 +145,30 @@ mod tests {
         let [older, own, other] = ["a", "a", "b"].map(|key| tickets.issue(key));
         let copy = older.clone();
         drop(older);
-        tickets.void_others("a", &own);
+        tickets.void_others("a", &own, None);
         let newer = tickets.issue("a");
         let allowed = [&copy, &own, &other, &newer, &NO_TICKET].map(Ticket::allows_write);
         assert_eq!(allowed, [false, true, true, true, false]);
 
         drop((copy, own, other, newer));
         assert!(tickets.shards.iter().all(|shard| shard.lock().is_empty()));
+    }
+
+    #[test]
+    fn only_the_expected_status_is_excused() {
+        let [private, refused] = [StatusCode::OK, StatusCode::FORBIDDEN];
+        for (statuses, is_void) in [
+            (&[private, private][..], false),
+            (&[private, refused], true),
+            (&[refused, private], true),
+        ] {
+            let tickets = Arc::<Tickets>::default();
+            let seed = tickets.issue("a");
+            for status in statuses {
+                tickets.void_others("a", &tickets.issue("a"), Some(*status));
+            }
+            seed.excuse_status(private);
+            assert_eq!(seed.is_void(), is_void, "{statuses:?}");
+        }
     }
 }

@@ -1,9 +1,12 @@
 //! Moves responses between the store and its lower tier ([`crate::store::lower_tier`]).
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use crate::store::cache_object::SMALL_WEIGHT;
 use crate::store::key::CacheKey;
 use crate::store::key_history::RemovalCause;
 use crate::store::lower_tier::CopyState;
+use crate::store::outage_copies::split_outage_copy;
 use crate::store::table::{TableEvent, TableUpdate, TableValue};
 use crate::store::{CacheObject, Store, VariantSet};
 
@@ -14,7 +17,13 @@ impl Store {
         if event == TableEvent::Evicted {
             self.pins.on_evicted(slot.key_str(), slot, VariantSet::weight);
         }
+        let (others, copy) = split_outage_copy(slot.variants());
+        if copy.is_some() {
+            self.has_outage_copies.store(true, Relaxed);
+        }
         match event {
+            // No request gets a hit for an outage copy, so its misses have other causes.
+            TableEvent::Inserted if others.is_empty() => {}
             // A key is recorded as purged on insertion, because purges do not visit the entries.
             TableEvent::Inserted => self.history.record(slot.key(), RemovalCause::Purged),
             TableEvent::Evicted => self.history.record(slot.key(), RemovalCause::Evicted),
@@ -50,13 +59,16 @@ impl Store {
     pub(super) fn notify_lower_tier(&self, event: TableEvent, slot: &VariantSet, uses: u8) {
         let Some(tier) = &self.lower_tier else { return };
         let variants = slot.variants();
-        let is_admitted =
-            || uses >= self.min_uses || variants.iter().any(|stored| tier.admits(stored));
+        let has_copy = split_outage_copy(variants).1.is_some();
+        let is_admitted = || {
+            has_copy || uses >= self.min_uses || variants.iter().any(|stored| tier.admits(stored))
+        };
         match event {
             TableEvent::Inserted
                 if variants.iter().all(|stored| stored.copy_state() != CopyState::Missing) => {}
             TableEvent::Inserted
-                if is_admitted() && variants.iter().all(CacheObject::is_write_through) =>
+                if has_copy
+                    || is_admitted() && variants.iter().all(CacheObject::is_write_through) =>
             {
                 tier.persist(variants);
             }

@@ -91,11 +91,12 @@ pub fn list_names(key: &str) -> impl Iterator<Item = CacheKey> {
     urls.chain([key.into()]).chain(redact_name(key))
 }
 
-/// Like [`list_names`], with the groups of a response.
+/// Like [`list_names`], with the groups of a response. An outage copy outlasts the invalidation of its URL.
 pub fn list_response_names(key: &str, head: &StoredHead) -> Vec<CacheKey> {
     let url = resource(key);
     let groups = list_groups(head).into_iter().map(|group| name_group(&url, &group));
-    list_names(key).chain(groups).collect()
+    let applies = |name: &CacheKey| !(head.is_outage_copy() && is_invalidation(name.as_str()));
+    list_names(key).filter(applies).chain(groups).collect()
 }
 
 /// Whether `name` is that of a URL or a group.

@@ -6,7 +6,10 @@
 //!   confirmed it.
 //! - It is not on disk, so a restart does not bring it back.
 
-use http::{HeaderMap, StatusCode};
+use std::time::Instant;
+
+use http::HeaderMap;
+use meridian_edge_semantics::cache_meta::CacheMeta;
 use meridian_edge_semantics::identity::ClientIdentity;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::verdict::{CacheEffect, UrlFinding};
@@ -15,7 +18,7 @@ use crate::store::key::CacheKey;
 use crate::store::lower_tier::CopyState;
 use crate::store::table::TableUpdate;
 use crate::store::ticket::Ticket;
-use crate::store::tombstones::Tombstone;
+use crate::store::tombstones::{Tombstone, is_invalidation};
 use crate::store::{CacheObject, Store, VariantUpdate};
 
 impl Store {
@@ -44,7 +47,7 @@ impl Store {
             withdraws = effects.contains(&CacheEffect::Withdraw);
         }
         if withdraws {
-            self.tickets.void_others(key.as_str(), ticket);
+            self.tickets.void_others(key.as_str(), ticket, Some(finding.status()));
         }
         let mut withdrawn = Vec::new();
         self.update(key, |old| match decide(old) {
@@ -68,15 +71,30 @@ impl Store {
         withdrawn
     }
 
-    /// Removes a page whose withdrawal another process of this edge has seen.
-    pub(crate) fn repeat_withdrawal(&self, key: &str) {
-        self.tickets.void_others(key, &Ticket::none());
+    /// Leaves the responses that arrived before `time` only for failures.
+    pub fn supersede_older(&self, key: &CacheKey, time: Instant, now: Now) {
+        self.update(key, |old| {
+            if old.head().arrived >= time || old.head().is_outage_copy() {
+                return VariantUpdate::Keep;
+            }
+            old.to_superseded(now).map_or(VariantUpdate::Keep, VariantUpdate::Replace)
+        });
+    }
+
+    /// Removes a page that was deleted, or whose withdrawal another process of this edge has seen.
+    pub fn remove_page(&self, key: &str) {
+        self.tickets.void_others(key, &Ticket::none(), None);
         self.invalidate(key);
     }
 
-    /// Ends the withdrawal of the public variants with this `status`. Returns how many with that status are usable now;
+    /// Ends the withdrawal of the public variants that are confirmed. Returns how many those are;
     /// `None`: the ticket is void.
-    pub fn reinstate(&self, key: &CacheKey, ticket: &Ticket, status: StatusCode) -> Option<usize> {
+    pub fn reinstate(
+        &self,
+        key: &CacheKey,
+        ticket: &Ticket,
+        is_confirmed: impl Fn(&CacheMeta) -> bool,
+    ) -> Option<usize> {
         let mut count = None;
         self.modify(key.as_str(), |existing| {
             if !ticket.allows_write() {
@@ -85,7 +103,7 @@ impl Store {
             let count = count.insert(0);
             let Some(existing) = existing else { return TableUpdate::Keep };
             for stored in existing.variants() {
-                if stored.head().status == status && !stored.head().vary.has_credential() {
+                if is_confirmed(stored.head()) && !stored.head().vary.has_credential() {
                     stored.set_withdrawn(false);
                     *count += 1;
                 }
@@ -99,14 +117,18 @@ impl Store {
         count
     }
 
-    /// Drops the responses that another edge's `tombstone` covers, and a record that is only on disk.
-    pub fn apply_tombstone(&self, key: &CacheKey, tombstone: Tombstone) {
-        // Those that are withdrawn here wait for their recheck.
-        let is_covered = |old: &CacheObject| !old.is_withdrawn() && tombstone.covers(old.head());
+    /// Drops the responses that another edge's `tombstone` with this `name` covers, and a record that is
+    /// only on disk.
+    pub fn apply_tombstone(&self, key: &CacheKey, name: &str, tombstone: Tombstone) {
+        let is_covered = |old: &CacheObject| {
+            let is_spared = old.head().is_outage_copy() && is_invalidation(name);
+            // Those that are withdrawn here wait for their recheck.
+            !is_spared && !old.is_withdrawn() && tombstone.covers(old.head())
+        };
         let variants = self.variants(key.as_str());
         let has_covered = variants.iter().any(is_covered);
         if has_covered {
-            self.tickets.void_others(key.as_str(), &Ticket::none());
+            self.tickets.void_others(key.as_str(), &Ticket::none(), None);
         }
         self.update(key, |old| {
             if !is_covered(old) {

@@ -14,6 +14,7 @@ use meridian_edge_upstream::hop_response::HopVerdict;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::collapse::fetch_result::{Provenance, Storage};
+use crate::fetch::disk_read::{DiskLookup, start_read};
 use crate::fetch::recheck::start_recheck;
 use crate::fetch::stranger::{record_refusal, restrict_copy};
 use crate::fetch::{Fetch, Judged};
@@ -139,8 +140,14 @@ impl RequestContext {
         record_refusal(self, key, finding);
         let mut finding =
             if self.site.auth.is_empty() { *finding } else { finding.with_forward_auth() };
-        if finding.withdraws_page(self.identity()) && self.ignores_private(key) {
-            finding = finding.without_private();
+        if finding.withdraws_page(self.identity()) {
+            let variants = self.list_variants(key);
+            if matches!(&*variants, [only] if finding.confirms_copy(only.head())) {
+                return;
+            }
+            if self.ignores_private(&variants) {
+                finding = finding.without_private();
+            }
         }
         let finding = &finding;
         self.apply_to_key(key, ticket, finding, replaced_for);
@@ -152,10 +159,19 @@ impl RequestContext {
         }
     }
 
+    /// The cached responses, even if a full memory has left them on disk.
+    fn list_variants(&self, key: &CacheKey) -> Vec<CacheObject> {
+        match start_read(&self.core, &self.site, key.as_str()) {
+            DiskLookup::Ready(variants) => variants,
+            DiskLookup::Miss | DiskLookup::Pending(_) => {
+                self.core.edge.store.variants(key.as_str())
+            }
+        }
+    }
+
     /// Whether `private` says nothing about the cached responses: the origin has sent it to guests
     /// with those bodies already, or they are not for this request.
-    fn ignores_private(&self, key: &CacheKey) -> bool {
-        let variants = self.core.edge.store.variants(key.as_str());
+    fn ignores_private(&self, variants: &[CacheObject]) -> bool {
         let is_unaffected = |old: &CacheObject| {
             old.head().expects_private() || old.head().is_passed_by(&self.client.headers)
         };

@@ -4,7 +4,9 @@ use http::header::COOKIE;
 use http::{HeaderMap, Response, StatusCode};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::header_lines::unpack_head;
 use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_semantics::coding::can_decode;
 use meridian_edge_semantics::decide::{Decision, Forward, Fwd, Lookup};
 use meridian_edge_semantics::fallback::FallbackCause;
 use meridian_edge_site::evaluate;
@@ -65,8 +67,41 @@ pub(crate) fn classify_server_error<B>(response: &Response<B>) -> FallbackCause 
     FallbackCause::from_status(response.status(), is_breaker_open)
 }
 
-/// The response that may replace `failure` now: the client's own variant, or else the copy that anonymous clients get.
+/// The response that may replace `failure` now.
 pub(crate) fn find_fallback(
+    context: &RequestContext,
+    key: &CacheKey,
+    forward: &Forward<CacheObject>,
+    failure: FallbackCause,
+) -> Option<Fallback> {
+    find_variant(context, key, forward, failure).or_else(|| find_outage_copy(context, key, failure))
+}
+
+fn find_outage_copy(
+    context: &RequestContext,
+    key: &CacheKey,
+    failure: FallbackCause,
+) -> Option<Fallback> {
+    let RequestContext { core, site, client, .. } = context;
+    let store = &core.edge.store;
+    if failure.is_transient() || !store.has_outage_copies() {
+        return None;
+    }
+    let find = |key: &CacheKey, matched: RuleSet| {
+        let copy = store.find_outage_copy(key.as_str(), core.now())?;
+        if !can_decode(&client.headers, &unpack_head(copy.head()).original_headers()) {
+            return None;
+        }
+        Fallback::check(site, matched, store, &copy, failure, context.fallback_client(), core.now())
+    };
+    find(key, client.plan.rules()).or_else(|| {
+        let cookieless = context.find_cookieless_key()?;
+        find(&cookieless.key, cookieless.plan.rules())
+    })
+}
+
+/// The client's own variant, or else the one that anonymous clients get.
+fn find_variant(
     context: &RequestContext,
     key: &CacheKey,
     forward: &Forward<CacheObject>,

@@ -11,7 +11,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use meridian_edge_base::message::request_body::RequestBody;
+use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_semantics::cache_meta::CacheMeta;
+use meridian_edge_semantics::exchange::ResponseView;
+use meridian_edge_semantics::verdict::Source;
 
 use crate::collapse::flight::FetchPurpose;
 use crate::collapse::{CollapseRole, JoinFilter, LeaderGuard};
@@ -81,12 +85,20 @@ async fn recheck(
         let Some(is_public) = record_response(context, key, &received.response, times) else {
             return RecheckResult::Failed;
         };
+        let view = ResponseView { status, headers: received.response.headers() };
+        let finding = context.site_request().judge(Source::Pass, &view, times).old;
+        let is_confirmed = |head: &CacheMeta| {
+            finding.confirms_copy(head)
+                || is_public && !head.is_outage_copy() && head.status == status
+        };
+        let awaits_recheck = |old: &CacheObject| old.is_withdrawn() && is_confirmed(old.head());
+        let may_return = is_public || store.variants(key.as_str()).iter().any(awaits_recheck);
         let lowest_rank = rank.min(find_withdrawn_rank(context, key));
-        if !is_public || read_rank(received.response.headers()) > lowest_rank {
+        if !may_return || read_rank(view.headers) > lowest_rank {
             store.drop_withdrawn(key);
             return RecheckResult::Confirmed;
         }
-        match store.reinstate(key, &ticket, status) {
+        match store.reinstate(key, &ticket, is_confirmed) {
             Some(0) => {
                 store.drop_withdrawn(key); // the page has become a redirect, or the reverse
                 return RecheckResult::Confirmed;

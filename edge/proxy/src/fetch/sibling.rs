@@ -80,11 +80,11 @@ pub(crate) async fn load_fallbacks(context: &RequestContext, key: &CacheKey, is_
         read_after_failure(core, site, key, client.received_at).await;
         search(core, site, key, true).await;
     }
-    if let Some(other) = context.find_cookieless_key()
-        && site.rules.has_last_resort(other.plan.rules())
-    {
+    if let Some(other) = context.find_cookieless_key() {
         read_after_failure(core, site, &other.key, client.received_at).await;
-        if !core.edge.store.contains(other.key.as_str()) {
+        let store = &core.edge.store;
+        let may_exist = site.rules.has_last_resort(other.plan.rules()) || store.has_outage_copies();
+        if may_exist && !store.contains(other.key.as_str()) {
             search(core, site, &other.key, true).await;
         }
     }

@@ -34,7 +34,7 @@ use crate::state::request_context::RequestContext;
 
 /// The request of `visit` as the stranger, with the headers that `is_wanted` or the key needs.
 /// `None`: no request without credentials has this key.
-pub(super) fn build_stranger_context(
+pub(crate) fn build_stranger_context(
     visit: &RequestContext,
     key: &CacheKey,
     is_wanted: impl Fn(&HeaderName) -> bool,
@@ -66,7 +66,7 @@ pub(super) fn build_stranger_context(
 }
 
 /// Records what the stranger got. Returns whether it is public; `None`: the origin has failed.
-pub(super) fn record_response(
+pub(crate) fn record_response(
     stranger: &RequestContext,
     key: &CacheKey,
     response: &Response<UpstreamBody>,

@@ -248,7 +248,7 @@ pub(crate) async fn apply(core: &Core, list: Vec<SentTombstone>, is_for_owner: b
             None => true, // the site has not arrived yet, so the disk cannot be read
         };
         if is_covered {
-            edge.store.apply_tombstone(&name, tombstone);
+            edge.store.apply_tombstone(&name, name.as_str(), tombstone);
         }
         received.insert(name, tombstone);
     }
@@ -261,8 +261,9 @@ pub(crate) async fn apply(core: &Core, list: Vec<SentTombstone>, is_for_owner: b
 /// An invalidation covers all keys of its URL, which only a search finds.
 fn apply_to_urls(edge: &Edge, tombstones: &HashMap<CacheKey, Tombstone>) {
     edge.store.visit_entries(|key, _variants, _uses| {
-        for tombstone in list_names(key).filter_map(|name| tombstones.get(&name)) {
-            edge.store.apply_tombstone(&key.into(), *tombstone);
+        for (name, tombstone) in list_names(key).filter_map(|name| tombstones.get_key_value(&name))
+        {
+            edge.store.apply_tombstone(&key.into(), name.as_str(), *tombstone);
         }
     });
 }

@@ -60,6 +60,7 @@ impl Miss<'_> {
         let site = &self.context.site;
         site.resilience.hang_wait.is_some()
             && (self.forward.stale.is_some()
+                || self.context.core.edge.store.has_outage_copies()
                 || site.rules.has_last_resort(self.context.client.plan.rules()))
     }
 

@@ -47,7 +47,7 @@ impl Invalidation<'_> {
             None
         };
         for key in &self.keys {
-            edge.store.invalidate(key.as_str()); // frees the memory immediately
+            edge.store.drop_invalidated(key.as_str()); // frees the memory immediately
         }
         stamp
     }

@@ -15,6 +15,7 @@ use meridian_edge_base::message::destination::Destination;
 use meridian_edge_cache::purge::epochs::Stamp;
 use meridian_edge_cache::purge::tags::hash_received_labels;
 use meridian_edge_cache::store::key::{CacheKey, widen_to_path};
+use meridian_edge_cache::store::tombstones::Tombstone;
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::coding::has_keyed_codings;
 use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView, ResponseView};
@@ -84,6 +85,9 @@ pub(crate) async fn apply(
     if !invalidates(&client.method, status) {
         return None;
     }
+    if client.method == Method::DELETE {
+        remove_outage_copy(context);
+    }
     let targets = list_targets(site, client, reply);
     let times = reply.times(snapshot.sent, core.now());
     let change = list_changes(context, &targets, reply.response.headers());
@@ -109,6 +113,21 @@ pub(crate) async fn apply(
     let leader = core.edge.collapse.lead_unlisted(&key, start);
     let fetch = Fetch { context: context.clone(), key, forward: forward_for_missing(None), leader };
     Some(CacheablePost { fetch, head, times })
+}
+
+/// An outage copy outlasts other changes of its page, but not its deletion.
+fn remove_outage_copy(context: &RequestContext) {
+    let edge = &context.core.edge;
+    let cookieless = context.find_cookieless_key().map(|found| found.key);
+    for key in cookieless.into_iter().chain([own_key(context).0]) {
+        if edge.store.has_outage_copies() && edge.shield_protocol.is_some() {
+            let was_cached = edge.store.was_cached(key.as_str());
+            let tombstone = Tombstone { at: edge.clock.mono(), spared: None, was_cached };
+            edge.store.tombstones.record(&key, tombstone);
+            edge.announce_tombstone(&key);
+        }
+        edge.store.remove_page(key.as_str());
+    }
 }
 
 /// Applies `change` at shields and owners, then at this edge and its disk. If `spared` may still be

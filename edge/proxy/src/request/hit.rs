@@ -58,7 +58,7 @@ pub(super) fn write_http1(core: &Core, lookup: &CacheLookup<'_>) -> Option<Hit> 
     core.count_outcome(lookup.site, *outcome, extent.status());
     let record = core.new_record(lookup.site, *outcome);
     let written = DirectWrite::new(buffer, Unsent::new(rest, record, length));
-    Some(Hit { written, status: extent.status(), received_at: lookup.now.mono })
+    Some(Hit { written, status: extent.status(), age: *age, received_at: lookup.now.mono })
 }
 
 /// Splits `part` of `body` into the bytes that are copied behind the head, and the rest.

@@ -18,6 +18,7 @@ use meridian_control_node::tokens::Denied;
 use meridian_control_wire::plugin_purge::{
     HostFilter, METHODS, PluginRequest, Translation, is_purge_link, read_host_filter,
 };
+use meridian_control_wire::purge::format_selectors;
 use meridian_edge_base::message::host;
 use meridian_edge_cache::purge::tags::decode_text;
 use meridian_edge_http::client_body::ClientBody;
@@ -42,6 +43,13 @@ const MAX_REGEX_SIZE: usize = 1 << 20;
 
 /// A status, an error code and its details.
 type Rejection = (StatusCode, &'static str, String);
+
+/// Who has sent a purge.
+struct Sender {
+    /// The name of its token, or else its address.
+    name: String,
+    token: Option<HeaderValue>,
+}
 
 /// Whether the edge handles the request as a purge, instead of applying the site's rules.
 pub(crate) fn is_purge(edge: &Edge, site: &Site, request: &Request<ClientBody>) -> bool {
@@ -90,14 +98,14 @@ pub(crate) fn handle_purge(
         }
         return None;
     }
-    let parsed = authorize(core, site, request, state).and_then(|token| {
+    let parsed = authorize(core, site, request, state).and_then(|sender| {
         let purge = translate(&core.edge, site, request, state);
-        Ok((purge.map_err(|rule| (StatusCode::BAD_REQUEST, "bad_request", rule))?, token))
+        Ok((purge.map_err(|rule| (StatusCode::BAD_REQUEST, "bad_request", rule))?, sender))
     });
     let method = request.method().clone();
     let started = match parsed {
-        Ok((purge, token)) => {
-            let task = run_purge(Arc::clone(core), Arc::clone(site), method.clone(), purge, token);
+        Ok((purge, sender)) => {
+            let task = run_purge(Arc::clone(core), Arc::clone(site), method.clone(), purge, sender);
             Ok(core.tasks.spawn(task))
         }
         Err(rejection) => Err(reject_purge(core, site, &method, rejection)),
@@ -122,9 +130,9 @@ async fn run_purge(
     site: Arc<Site>,
     method: Method,
     purge: Translation,
-    token: Option<HeaderValue>,
+    sender: Sender,
 ) -> Response<Body> {
-    match apply_purge(&core.edge, &site, purge, token).await {
+    match apply_purge(&core.edge, &site, purge, sender).await {
         Ok(response) => core.count_response(&site, Outcome::Purged, response),
         Err(rejection) => reject_purge(&core, &site, &method, rejection),
     }
@@ -137,21 +145,20 @@ fn reject_purge(core: &Core, site: &Site, method: &Method, rejection: Rejection)
     core.count_response(site, Outcome::Rejected, problem(method, status, code, &detail))
 }
 
-/// Returns the sender's token, unless it is allowed by its address.
 fn authorize(
     core: &Core,
     site: &Site,
     request: &Request<ClientBody>,
     state: &RequestState<'_>,
-) -> Result<Option<HeaderValue>, Rejection> {
+) -> Result<Sender, Rejection> {
     let headers = request.headers();
     let settings = core.edge.settings();
     let forbid = |detail: String| Err((StatusCode::FORBIDDEN, "forbidden", detail));
     let grant = settings.tokens.grant(headers, Scope::Purge);
-    match grant.and_then(|grant| grant.check_site(Some(&site.name))) {
+    match grant.and_then(|grant| grant.check_site(Some(&site.name)).map(|()| grant.name.clone())) {
         Err(Denied::NoToken | Denied::UnknownToken) => {}
         _ if !accepts_tokens(&core.edge, state) => return forbid(PLAINTEXT_TOKEN.to_owned()),
-        Ok(()) => return Ok(headers.get(header::AUTHORIZATION).cloned()),
+        Ok(name) => return Ok(Sender { name, token: headers.get(header::AUTHORIZATION).cloned() }),
         Err(denied) => return forbid(denied.to_string()),
     }
     let address = client_address(core, headers, state);
@@ -162,7 +169,7 @@ fn authorize(
     } else if state.subrequest.is_some() {
         forbid("a function needs a token to purge".to_owned())
     } else if site.config.purge_allow.contains(address) {
-        Ok(None)
+        Ok(Sender { name: address.to_string(), token: None })
     } else {
         forbid(format!("{address} is not in purge_allow of the site"))
     }
@@ -281,12 +288,12 @@ async fn apply_purge(
     edge: &Edge,
     site: &Site,
     Translation { purge, widened }: Translation,
-    token: Option<HeaderValue>,
+    sender: Sender,
 ) -> Result<Response<Body>, Rejection> {
     let unavailable = |detail| (StatusCode::SERVICE_UNAVAILABLE, "purge_failed", detail);
     let mut status = StatusCode::OK;
     let receipt = if let Some(relay) = edge.purge_relay.get() {
-        let receipt = relay(&purge, token).await.map_err(|error| match error {
+        let receipt = relay(&purge, sender.token).await.map_err(|error| match error {
             RelayError::Denied(detail) => (StatusCode::FORBIDDEN, "forbidden", detail),
             RelayError::Unavailable(detail) => unavailable(detail),
         })?;
@@ -295,14 +302,17 @@ async fn apply_purge(
         }
         json!(receipt)
     } else {
-        let receipt = edge.purge_locally(&purge).map_err(|rule| unavailable(rule.to_owned()))?;
+        let receipt = edge
+            .purge_locally(&purge, &sender.name)
+            .map_err(|rule| unavailable(rule.to_owned()))?;
         edge.journal.sync_local_purge().await;
         json!(receipt)
     };
     let applied = status == StatusCode::OK;
     tracing::info!(
         site = site.name,
-        selectors = purge.selectors.len(),
+        by = sender.name,
+        selectors = %format_selectors(&purge.selectors),
         widened,
         applied,
         "purge request accepted"

@@ -174,6 +174,7 @@ pub(super) struct Hit {
     pub(super) written: DirectWrite<Unsent>,
     pub(super) status: StatusCode,
     /// When its request was read.
+    pub(super) age: u64,
     pub(super) received_at: Instant,
 }
 
@@ -183,8 +184,11 @@ impl Hit {
     pub(super) fn into_output(
         mut self,
         connection: &Arc<Connection>,
-        line: Option<Box<PendingLine>>,
+        mut line: Option<Box<PendingLine>>,
     ) -> DirectWrite<Unsent> {
+        if let Some(line) = &mut line {
+            line.set_age(self.age);
+        }
         if let Some(record) = &mut self.written.rest.record {
             record.attach_client(connection.rate(), self.status, self.received_at, line);
         }

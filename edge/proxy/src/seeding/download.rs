@@ -36,7 +36,7 @@ pub async fn download_page(core: &Arc<Core>, url: String) -> Option<Bytes> {
     let (target, mut headers, site) = resolve_seed_url(core, &SeedUrl::new(url).ok()?).ok()?;
     headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
     headers.insert(header::USER_AGENT, HeaderValue::from_static("meridian-compare"));
-    let fetcher = Prefetcher { core, site: &site, target: &target, pin: None, force: false };
+    let fetcher = Prefetcher::new(core, &site, &target);
     let seed = fetcher.prepare_request(&headers).ok()?.0;
     if is_guarded(&site, &target, &headers) || is_guarded(&site, &seed.to_uri()?, &headers) {
         return None;

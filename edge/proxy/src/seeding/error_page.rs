@@ -62,7 +62,7 @@ impl PageRequest {
         let (target, mut headers, _site) =
             resolve_seed_url(core, &SeedUrl::new(url).map_err(permanent_failure)?)?;
         headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
-        let fetcher = Prefetcher { core, site, target: &target, pin: None, force: false };
+        let fetcher = Prefetcher::new(core, site, &target);
         let (client, public_key) = fetcher.prepare_request(&headers)?;
         let core = Arc::clone(core);
         let site = Arc::clone(site);
@@ -138,7 +138,7 @@ impl PageRequest {
 
     async fn fetch_page(&self) -> Result<(), SeedOutcome> {
         let Self { core, site, target, client, key, .. } = self;
-        let fetcher = Prefetcher { core, site, target, pin: None, force: false };
+        let fetcher = Prefetcher::new(core, site, target);
         let context = fetcher.build_context(client);
         let leader = context.lead_alone(key, key, FetchPurpose::Clients);
         let sent = core.now();

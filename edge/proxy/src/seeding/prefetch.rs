@@ -15,7 +15,7 @@ use http::{HeaderMap, HeaderValue, Request, StatusCode, Uri, header};
 use http_body_util::BodyExt;
 use meridian_config::edge::RangeFill;
 use meridian_control_node::sys;
-use meridian_control_wire::seed::{Digest, SeedOutcome, SeedTask, SeedUrl};
+use meridian_control_wire::seed::{Digest, SeedOutcome, SeedUrl};
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::host;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
@@ -43,7 +43,7 @@ use crate::from_cache;
 use crate::range::head_fetch;
 use crate::range::outcome::RangeOutcome;
 use crate::respond::negotiate::precompress;
-use crate::seeding::browser_variants::{ACCEPT_PAGE, list_browser_requests};
+use crate::seeding::browser_variants::list_browser_requests;
 use crate::site::Site;
 use crate::slices;
 use crate::state::request_context::RequestContext;
@@ -55,7 +55,7 @@ use crate::traffic::targets::is_html_page;
 pub(crate) const ACCEPT_ENCODINGS: [&str; 4] = ["identity", "gzip", "gzip, br", "gzip, br, zstd"];
 
 /// How long to wait for another request's fetch, or for the body of a last-resort copy.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Hashing this many bytes takes about as long as waking another thread.
 const MAX_INLINE_HASH: u64 = 32 << 10;
@@ -95,42 +95,6 @@ pub(crate) fn resolve_seed_url(
     Ok((target, headers, Arc::clone(site)))
 }
 
-pub async fn prefetch_url(core: &Arc<Core>, task: &SeedTask) -> SeedOutcome {
-    let url = &task.url;
-    let (target, mut headers, site) = match resolve_seed_url(core, url) {
-        Ok(resolved) => resolved,
-        Err(failed) => return failed,
-    };
-    let pin = task.pin_ms.map(|ms| core.mono() + Duration::from_millis(ms));
-    for force in [false, true] {
-        let fetcher = Prefetcher { core, site: &site, target: &target, pin, force };
-        let result = match fetcher.fetch_sliced(&headers).await {
-            Err(None) => fetcher.fetch_unsliced(&mut headers).await,
-            result => result
-                .map_err(|failed| failed.unwrap_or_else(|| transient_failure("it was not cached"))),
-        };
-        // A response that a client has cached stays: it has the format that this client needs.
-        let is_fetched = matches!(result, Ok((_, _, true)));
-        if !force && is_fetched && url.sha256.is_none() && fetcher.hides_page(&headers) {
-            headers.insert(header::ACCEPT, HeaderValue::from_static(ACCEPT_PAGE));
-            continue;
-        }
-        match result {
-            Ok((bytes, sha256, fetched))
-                if url.sha256.is_none_or(|expected| expected == sha256) =>
-            {
-                return SeedOutcome::Stored { fetched, bytes, sha256 };
-            }
-            Ok((_, _, false)) if !force => {} // an older response was cached: fetch it again
-            Ok((_, sha256, _)) => {
-                return permanent_failure(format!("its sha256 is {sha256}, not the expected one"));
-            }
-            Err(failed) => return failed,
-        }
-    }
-    transient_failure("the fetch did not succeed")
-}
-
 /// Hashes a body, and a large one on a thread that serves no clients.
 pub(crate) async fn hash_body(body: StoredBody) -> Result<Digest, tokio::task::JoinError> {
     let is_small = body.len() <= MAX_INLINE_HASH;
@@ -148,17 +112,55 @@ pub(crate) struct Prefetcher<'a> {
     pub(crate) site: &'a Arc<Site>,
     pub(crate) target: &'a Uri,
     pub(crate) pin: Option<Instant>,
-    /// Fetch from the origin even if the cached response is fresh.
-    pub(crate) force: bool,
+    /// Responses that arrived before this time are fetched from the origin again, even if they are fresh.
+    pub(crate) refresh_before: Option<Instant>,
+    /// The min time between two requests of seeds.
+    pub(crate) interval: Duration,
 }
 
-/// The body's length and hash, and whether it was fetched from the origin.
-type PrefetchResult = (u64, Digest, bool);
+/// A response that is cached.
+#[derive(Clone, Copy)]
+pub(super) struct Prefetched {
+    pub(super) bytes: u64,
+    pub(super) sha256: Digest,
+    /// It was not cached before.
+    pub(super) is_fetched: bool,
+}
 
-impl Prefetcher<'_> {
+impl Prefetched {
+    pub(super) fn check_hash(self, expected: Option<Digest>) -> Result<Self, SeedOutcome> {
+        let sha256 = self.sha256;
+        if expected.is_some_and(|expected| expected != sha256) {
+            return Err(permanent_failure(format!("its sha256 is {sha256}, not the expected one")));
+        }
+        Ok(self)
+    }
+}
+
+impl<'a> Prefetcher<'a> {
+    pub(crate) fn new(core: &'a Arc<Core>, site: &'a Arc<Site>, target: &'a Uri) -> Self {
+        Self { core, site, target, pin: None, refresh_before: None, interval: Duration::ZERO }
+    }
+
+    /// Caches the URL, in slices or with all its encodings.
+    pub(super) async fn prefetch(&self, headers: &HeaderMap) -> Result<Prefetched, SeedOutcome> {
+        match self.fetch_sliced(headers).await? {
+            Some(prefetched) => Ok(prefetched),
+            None => self.fetch_unsliced(headers.clone()).await,
+        }
+    }
+
+    pub(super) async fn wait_for_turn(&self) {
+        self.core.edge.seed_queue.wait_for_turn(self.interval, self.core.mono()).await;
+    }
+
+    fn needs_refresh(&self, stored: &CacheObject) -> bool {
+        self.refresh_before.is_some_and(|time| stored.head().arrived < time)
+    }
+
     /// Whether the cache now has another format for a URL that clients have received as HTML. Some
     /// origins choose by `Accept` without naming it in `Vary`, and browsers would get that format.
-    fn hides_page(&self, headers: &HeaderMap) -> bool {
+    pub(super) fn hides_page(&self, headers: &HeaderMap) -> bool {
         let Self { core, site, target, .. } = *self;
         let traffic = &core.edge.traffic;
         let default_host = || core.edge.site_host.as_deref().and_then(host::without_port);
@@ -182,14 +184,14 @@ impl Prefetcher<'_> {
     }
 
     /// Fetches a response that is not known to be cached in slices.
-    async fn fetch_unsliced(&self, headers: &mut HeaderMap) -> Result<PrefetchResult, SeedOutcome> {
+    async fn fetch_unsliced(&self, mut headers: HeaderMap) -> Result<Prefetched, SeedOutcome> {
+        let headers = &mut headers;
         let (stored, mut fetched) = self.fetch_encodings(headers).await?;
         if !stored.body().is_complete() {
-            let result = Prefetcher { force: false, ..*self }.fetch_sliced(headers).await;
-            let not_whole = || permanent_failure("it is not cached in one piece");
-            let (bytes, sha256, also_fetched) =
-                result.map_err(|reason| reason.unwrap_or_else(not_whole))?;
-            return Ok((bytes, sha256, fetched || also_fetched));
+            let sliced = self.fetch_sliced(headers).await?;
+            let sliced =
+                sliced.ok_or_else(|| permanent_failure("it is not cached in one piece"))?;
+            return Ok(Prefetched { is_fetched: fetched || sliced.is_fetched, ..sliced });
         }
         let unverified = |error| transient_failure(format!("cannot verify it: {error}"));
         let sha256 = hash_body(stored.body().clone()).await.map_err(unverified)?;
@@ -201,7 +203,11 @@ impl Prefetcher<'_> {
                 Err(failure) => return Err(failure),
             }
         }
-        Ok((stored.body().len(), sha256, fetched))
+        // Such as other languages, which only their clients can request.
+        if let Some(time) = self.refresh_before {
+            self.core.edge.store.supersede_older(&stored.key().into(), time, self.core.now());
+        }
+        Ok(Prefetched { bytes: stored.body().len(), sha256, is_fetched: fetched })
     }
 
     /// The `Origin` of the site's pages, if the edge knows their host.
@@ -220,13 +226,13 @@ impl Prefetcher<'_> {
     ) -> Result<(CacheObject, bool), SeedOutcome> {
         let [identity, compressed @ ..] = ACCEPT_ENCODINGS;
         headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static(identity));
-        let (first, mut fetched) = self.get_or_fetch(headers, self.force).await?;
+        let (first, mut fetched) = self.get_or_fetch(headers).await?;
         if !first.body().is_complete() {
             return Ok((first, fetched));
         }
         for coding in compressed {
             headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static(coding));
-            let (stored, also_fetched) = self.get_or_fetch(headers, false).await?;
+            let (stored, also_fetched) = self.get_or_fetch(headers).await?;
             precompress(self.core, self.site, headers, Some(&stored));
             fetched |= also_fetched;
         }
@@ -235,24 +241,22 @@ impl Prefetcher<'_> {
 
     /// The cached response for a client with these headers, and whether it was fetched from the
     /// origin.
-    async fn get_or_fetch(
-        &self,
-        headers: &HeaderMap,
-        force: bool,
-    ) -> Result<(CacheObject, bool), SeedOutcome> {
+    async fn get_or_fetch(&self, headers: &HeaderMap) -> Result<(CacheObject, bool), SeedOutcome> {
         let core = self.core;
         let (client, key) = self.prepare_request(headers)?;
-        let started_at = core.mono();
-        while core.mono().saturating_duration_since(started_at) < FETCH_TIMEOUT {
-            let forward = match self.build_context(&client).decide_cache(&key, core.now()) {
-                Decision::Serve { stored, revalidate: None, .. } if !force => {
+        let mut deadline = None;
+        while deadline.is_none_or(|deadline| core.mono() < deadline) {
+            let mut forward = match self.build_context(&client).decide_cache(&key, core.now()) {
+                Decision::Serve { stored, revalidate: None, .. }
+                    if !self.needs_refresh(&stored) =>
+                {
                     return check_usable(stored, false);
                 }
                 Decision::Serve { revalidate: Some(forward), .. } | Decision::Forward(forward) => {
                     forward
                 }
-                Decision::Serve { stored, .. } => {
-                    Forward { reason: Fwd::Stale, validate: Some(stored), stale: None, store: true }
+                Decision::Serve { .. } => {
+                    Forward { reason: Fwd::Stale, validate: None, stale: None, store: true }
                 }
                 Decision::Unsatisfiable => {
                     return Err(permanent_failure("the request does not allow a cached response"));
@@ -261,9 +265,18 @@ impl Prefetcher<'_> {
             if !forward.store {
                 return Err(permanent_failure("a rule of its site bypasses the cache"));
             }
+            // An origin may keep a validator although the content has changed.
+            forward.validate.take_if(|_| self.refresh_before.is_some());
+            if deadline.is_none() {
+                self.wait_for_turn().await;
+                deadline = Some(core.mono() + FETCH_TIMEOUT);
+            }
             if self.fetch(&key, &client, forward).await? {
                 // A cached response is a success even if each use must validate it.
                 return match core.edge.store.lookup(key.as_str(), &client.headers, core.now()) {
+                    Lookup::Found(stored) if self.needs_refresh(&stored) => {
+                        Err(transient_failure("the new response was not cached"))
+                    }
                     Lookup::Found(stored) => check_usable(stored, true),
                     Lookup::UriMiss | Lookup::VaryMiss => Err(permanent_failure(
                         "the cache is full of more popular responses: pin it, or seed less",
@@ -275,43 +288,46 @@ impl Prefetcher<'_> {
     }
 
     /// Fetches a response that is stored in slices by reading it like a client, but without
-    /// counting it in site metrics. `Err(None)`: it is not stored in slices.
-    async fn fetch_sliced(
-        &self,
-        headers: &HeaderMap,
-    ) -> Result<PrefetchResult, Option<SeedOutcome>> {
+    /// counting it in site metrics. `None`: it is not stored in slices.
+    async fn fetch_sliced(&self, headers: &HeaderMap) -> Result<Option<Prefetched>, SeedOutcome> {
         let Self { core, site, .. } = *self;
         let (client, key) = self.prepare_request(headers)?;
         let core = core.with_source(RequestSource::Seeding);
         let context = &RequestContext { core, ..self.build_context(&client) };
         if site.ranges.fill != RangeFill::Slices && !slices::is_auto_sliced(context, &key) {
-            return Err(None);
+            return Ok(None);
         }
         let store = &self.core.edge.store;
-        if self.force {
-            store.invalidate(key.as_str());
+        if let Some(time) = self.refresh_before {
+            store.supersede_older(&key, time, self.core.now());
         }
         let was_cached = from_cache::is_fresh_and_complete(context, &key);
+        if !was_cached {
+            self.wait_for_turn().await;
+        }
         let forward = Forward { reason: Fwd::UriMiss, validate: None, stale: None, store: true };
         let response = match head_fetch::serve(context, &key, &forward).await {
             RangeOutcome::Done(response) => *response,
             RangeOutcome::Pass => {
-                return Err(Some(permanent_failure("the response may not be cached")));
+                return Err(permanent_failure("the response may not be cached"));
             }
-            RangeOutcome::FetchFull => return Err(None),
+            RangeOutcome::FetchFull => return Ok(None),
         };
         if response.status() != StatusCode::OK {
-            return Err(Some(transient_failure(format!(
+            return Err(transient_failure(format!(
                 "the response status was {}",
                 response.status()
-            ))));
+            )));
         }
         let object = slices::find_head(context, &key);
+        if object.as_ref().is_some_and(|object| self.needs_refresh(object)) {
+            return Err(transient_failure("the origin has not sent a new response"));
+        }
         // Pin before the slices arrive: a full cache would evict them immediately.
         let pins =
             |until| object.iter().flat_map(slices::list_keys).all(|key| store.pin(&key, until));
         if !self.pin.is_none_or(pins) {
-            return Err(Some(permanent_failure(PIN_FAILED)));
+            return Err(permanent_failure(PIN_FAILED));
         }
         let mut body = response.into_body();
         let mut bytes = 0;
@@ -326,11 +342,12 @@ impl Prefetcher<'_> {
         let has_slices =
             object.is_none_or(|object| slices::has_all_slices(&self.core.edge, &object));
         if !has_slices || !store.contains(key.as_str()) {
-            return Err(Some(permanent_failure(
+            return Err(permanent_failure(
                 "the cache is full of more popular responses: seed less",
-            )));
+            ));
         }
-        Ok((bytes, Digest(hasher.finalize().into()), !was_cached))
+        let sha256 = Digest(hasher.finalize().into());
+        Ok(Some(Prefetched { bytes, sha256, is_fetched: !was_cached }))
     }
 
     /// Builds the request of a client with these headers and its cache key. Pins the key if
@@ -339,8 +356,9 @@ impl Prefetcher<'_> {
         &self,
         headers: &HeaderMap,
     ) -> Result<(Arc<ClientRequest>, CacheKey), SeedOutcome> {
-        let client = self.build_request(headers)?;
+        let mut client = self.build_request(headers)?;
         let key = client.build_key(self.site).ok_or_else(|| permanent_failure("invalid URL"))?;
+        client.facts.bypasses_shield = self.refresh_before.is_some(); // it has the old response too
         let client = Arc::new(client);
         if let Some(until) = self.pin
             && !self.core.edge.store.pin(&key, until)
@@ -361,7 +379,8 @@ impl Prefetcher<'_> {
         let filter = JoinFilter::new(core.edge.epochs.required_epoch());
         let now = core.mono();
         let context = self.build_context(client);
-        let purpose = if self.force { FetchPurpose::ForcedSeed } else { FetchPurpose::Background };
+        let is_forced = self.refresh_before.is_some();
+        let purpose = if is_forced { FetchPurpose::ForcedSeed } else { FetchPurpose::Background };
         let leader = match context.join_fetch(key, key, purpose, filter) {
             CollapseRole::Leader(leader) | CollapseRole::Uncollapsed(leader) => leader,
             CollapseRole::Follower(guard) => {
@@ -376,7 +395,7 @@ impl Prefetcher<'_> {
                 Decision::Serve { revalidate: None, .. }
             )
         };
-        if !self.force && is_cached() {
+        if !is_forced && is_cached() {
             leader.finish_cached(); // stored since the lookup
             return Ok(false);
         }

@@ -156,7 +156,7 @@ async fn try_store_upload(
         )));
     }
     let pin = pin.map(|duration| core.mono() + duration);
-    let fetcher = Prefetcher { core, site: &site, target: &target, pin, force: true };
+    let fetcher = Prefetcher { pin, ..Prefetcher::new(core, &site, &target) };
     let (client, key) = fetcher.prepare_request(&request)?;
     let response = ResponseView { status: StatusCode::OK, headers: &headers };
     let times = ExchangeTimes { sent: started_at, received: core.now(), is_age_reliable: false };

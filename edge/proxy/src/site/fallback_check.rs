@@ -140,6 +140,12 @@ pub fn remove_cookies(headers: &HeaderMap) -> HeaderMap {
 /// How long `stored` may serve as a last-resort copy. Uses the current rules, so that an operator
 /// can start, extend or end that period during an outage.
 fn find_last_resort_limit(site: &Site, matched: RuleSet, stored: &CacheObject) -> Duration {
+    if stored.head().is_outage_copy() {
+        let (policy, _) = apply_current_rules(site, matched, stored);
+        let is_off =
+            policy.overrides.bypass || policy.overrides.last_resort == Some(Duration::ZERO);
+        return if is_off { Duration::ZERO } else { stored.head().last_resort_limit() };
+    }
     if !follows_last_resort_rules(site, stored) || !site.rules.has_last_resort(matched) {
         return Duration::ZERO;
     }

@@ -110,5 +110,5 @@ pub(crate) fn accept_withdrawal(core: &Core, key: &CacheKey, parent: &Upstream, 
     if !parent.is_peer() {
         store.tombstones.record(key, tombstone);
     }
-    store.apply_tombstone(key, tombstone);
+    store.apply_tombstone(key, key.as_str(), tombstone);
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::HeaderMap;
@@ -11,6 +11,7 @@ use meridian_edge_cache::purge::epochs::Stamp;
 use meridian_edge_semantics::time::Now;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::sleep_until;
 
 use crate::site::Site;
 
@@ -53,6 +54,8 @@ pub struct SeedOrder {
 pub struct SeedQueue {
     orders: mpsc::Sender<SeedOrder>,
     receiver: Mutex<Option<mpsc::Receiver<SeedOrder>>>,
+    /// When a seed with a rate may send its next request.
+    next_turn: Mutex<Option<Instant>>,
     pub counters: SeedCounters,
 }
 
@@ -72,7 +75,8 @@ pub struct SeedCounters {
 impl Default for SeedQueue {
     fn default() -> Self {
         let (orders, receiver) = mpsc::channel(QUEUE_CAPACITY);
-        Self { orders, receiver: Mutex::new(Some(receiver)), counters: SeedCounters::default() }
+        let receiver = Mutex::new(Some(receiver));
+        Self { orders, receiver, next_turn: Mutex::default(), counters: SeedCounters::default() }
     }
 }
 
@@ -93,6 +97,20 @@ impl SeedQueue {
         };
         counter.fetch_add(1, Ordering::Relaxed);
         outcome
+    }
+
+    /// Waits until a request may be sent, and holds back the next one for `interval`.
+    pub(crate) async fn wait_for_turn(&self, interval: Duration, now: Instant) {
+        if interval.is_zero() {
+            return;
+        }
+        let turn = {
+            let mut next_turn = self.next_turn.lock();
+            let turn = next_turn.map_or(now, |next| next.max(now));
+            *next_turn = Some(turn + interval);
+            turn
+        };
+        sleep_until(turn.into()).await;
     }
 
     /// Fetches `url` from the origin for a report. It is not counted as a seed.

@@ -7,11 +7,12 @@ use http::header::SET_COOKIE;
 use http::{HeaderMap, StatusCode};
 
 use crate::cache_control::CacheControl;
+use crate::cache_meta::CacheMeta;
 use crate::exchange::{ExchangeTimes, ResponseView};
 use crate::identity::{ClientIdentity, Credentials as _};
 use crate::lookup::has_header;
 use crate::reusable::may_serve_fresh;
-use crate::storable::{NotStored, check_directives};
+use crate::storable::is_private;
 use crate::stored::StoredHead;
 use crate::time::Now;
 
@@ -30,6 +31,7 @@ pub enum CacheEffect {
 #[derive(Clone, Copy, Debug)]
 pub struct UrlFinding {
     kind: Kind,
+    status: StatusCode,
     is_redirect: bool,
     is_denial: bool,
     /// The status of the response, if it is cached itself.
@@ -59,16 +61,12 @@ impl UrlFinding {
         is_stored: bool,
         times: &ExchangeTimes,
     ) -> Self {
-        let is_private = || {
-            let result = check_directives(directives, response.status, false);
-            matches!(result, Err(NotStored::NoStore | NotStored::Private))
-        };
         let is_redirect = matches!(response.status.as_u16(), 301..=303 | 307 | 308);
         let kind = match response.status.as_u16() {
             401 | 403 | 404 | 410 | 451 => Kind::Rejected,
             _ if is_redirect => Kind::Hidden,
             _ if is_stored => Kind::NoChange,
-            200..=299 | 304 if is_private() => Kind::Hidden,
+            200..=299 | 304 if is_private(directives, response.status) => Kind::Hidden,
             206 | 304 => Kind::NoChange,
             200..=299 if has_header(response.headers, &SET_COOKIE) => Kind::NewerWithCookie,
             200..=299 => Kind::Newer,
@@ -76,6 +74,7 @@ impl UrlFinding {
         };
         Self {
             kind,
+            status: response.status,
             is_redirect,
             is_denial: matches!(response.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN),
             stored_status: is_stored.then_some(response.status),
@@ -99,6 +98,17 @@ impl UrlFinding {
         } else {
             self
         }
+    }
+
+    pub fn status(&self) -> StatusCode {
+        self.status
+    }
+
+    /// Whether `old` is an outage copy of such a response, which therefore says nothing against it.
+    pub fn confirms_copy(&self, old: &CacheMeta) -> bool {
+        let is_newly_private =
+            self.kind == Kind::Hidden && !self.is_redirect && !old.has_user_headers;
+        old.is_outage_copy() && old.status == self.status && !is_newly_private
     }
 
     /// The status of the response, if it is cached itself. Older ones with that status stay.
@@ -134,6 +144,9 @@ impl UrlFinding {
     ) -> CacheEffect {
         if self.stored_status == Some(old.status) {
             return CacheEffect::Keep; // another variant of the same redirect or error
+        }
+        if self.confirms_copy(old) {
+            return CacheEffect::Keep;
         }
         if matches!(self.kind, Kind::Newer | Kind::NewerWithCookie) && old.is_passed_by(request) {
             return CacheEffect::Keep;

@@ -237,7 +237,7 @@ fn retain_fitting(resolved: &mut ResolvedUrl<'_>, name: &HeaderName, request: &H
         let (mut selecting, _) = stored.head().vary.to_headers();
         selecting.remove(name);
         selecting.extend(request.get(name).map(|value| (name.clone(), value.clone())));
-        stored.head().vary.matches(&selecting)
+        stored.head().is_outage_copy() || stored.head().vary.matches(&selecting)
     });
     if let Some(cookieless) = &mut resolved.cookieless {
         retain_fitting(cookieless, name, request);

@@ -13,6 +13,7 @@ use meridian_edge_cache::store::header_lines::HeaderFormat as _;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::key_history::RemovalCause;
 use meridian_edge_cache::store::not_stored::NotStoredEntry;
+use meridian_edge_cache::store::outage_copies::split_outage_copy;
 use meridian_edge_proxy::site::fallback_check::{
     follows_last_resort_rules, remove_cookies, select_fallback,
 };
@@ -22,6 +23,7 @@ use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::traffic::negotiation::NEGOTIATION_HEADERS;
 use meridian_edge_proxy::traffic::targets::is_html_page;
 use meridian_edge_proxy::traffic::tracking::has_tracking_parameter;
+use meridian_edge_semantics::coding::can_decode;
 use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::decide::{Decision, Lookup};
 use meridian_edge_semantics::fallback::FallbackPermit;
@@ -121,7 +123,35 @@ pub(in crate::admin) fn judge_url(
             own.fix_detail = copy.fix_detail;
         }
     }
+    for other in [resolved].into_iter().chain(resolved.cookieless.as_deref()) {
+        let Some((verdict, copy)) = judge_outage_copy(edge, other, probe, now) else { continue };
+        if !own.survives {
+            return complete_verdict(edge, other, probe, verdict, Some(copy));
+        }
+        own.seconds_left = own.seconds_left.max(verdict.seconds_left);
+        own.varies_by.clear();
+    }
     (own, page)
+}
+
+/// `None`: the URL has no outage copy that this client would get.
+fn judge_outage_copy(
+    edge: &Edge,
+    resolved: &ResolvedUrl<'_>,
+    probe: &ProbeRequest,
+    now: Now,
+) -> Option<(Verdict, CacheObject)> {
+    let ResolvedUrl { site, matched, key, variants, .. } = resolved;
+    let copy = edge.store.usable_view(key, split_outage_copy(variants).1?, now)?;
+    // A request without `Accept-Encoding` stands for a browser's.
+    if probe.headers.contains_key(header::ACCEPT_ENCODING)
+        && !can_decode(&probe.headers, &copy.head().headers.to_map())
+    {
+        return None;
+    }
+    let case = describe_outage(edge, site, *matched, &probe.headers, &copy, now);
+    let remaining = case.find_time_left(FallbackPermit::LastResort);
+    (!remaining.is_zero()).then(|| (survival_verdict(Reason::LastResort, remaining, None), copy))
 }
 
 /// Adds what reports need to the `verdict` on `stored`.
@@ -196,7 +226,10 @@ fn judge_best_variant(
     now: Now,
 ) -> (Verdict, Option<CacheObject>) {
     let ResolvedUrl { key, variants, .. } = resolved;
-    let usable = variants.iter().filter_map(|stored| edge.store.usable_view(key, stored, now));
+    let usable = split_outage_copy(variants)
+        .0
+        .iter()
+        .filter_map(|stored| edge.store.usable_view(key, stored, now));
     let has_cookies = probe.headers.contains_key(header::COOKIE);
     let (fitting, others): (Vec<_>, Vec<_>) =
         usable.partition(|stored| !has_cookies || fits_any_cookies(stored));
@@ -246,7 +279,8 @@ fn judge_anonymous_copy(
     any_variant: bool,
     now: Now,
 ) -> (Verdict, Option<CacheObject>) {
-    let mut selecting = resolved.variants.iter().map(|stored| stored.head().vary.to_headers().0);
+    let (variants, _) = split_outage_copy(&resolved.variants);
+    let mut selecting = variants.iter().map(|stored| stored.head().vary.to_headers().0);
     let anonymous = selecting.rfind(|headers| !headers.contains_key(header::COOKIE));
     let Some(anonymous) = anonymous else { return (explain_absence(edge, resolved), None) };
     let headers = if any_variant { anonymous } else { remove_cookies(&probe.headers) };

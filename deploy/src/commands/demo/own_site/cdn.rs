@@ -11,12 +11,13 @@ use meridian_config::load::parse_unchecked;
 use meridian_config::origin_url::OriginRef;
 use meridian_config::units::HumanDuration;
 use meridian_control_wire::outage::{MAX_URLS, OutageQuery, OutageVerdicts, Verdict};
+use meridian_control_wire::seed::{RATES, SeedOrder, SeedState, SeedUrl, SeedView};
 use meridian_load::crawl::{MAX_BODY, Response};
 use meridian_report::client::Client;
 use meridian_report::client::error::ClientError;
-use meridian_report::outage::advice::PAGES_AND_ASSETS;
 use serde::de::DeserializeOwned;
 use serde_json::json;
+use tokio::time::{Instant, sleep};
 
 use crate::commands::demo::own_site::link::{Link, LinkState};
 use crate::commands::demo::own_site::target::Target;
@@ -33,6 +34,8 @@ breaker.slow_share = 0.8
 retry.enabled = false
 "#;
 
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 pub(super) struct Cdn {
     edge: TestEdge,
     link: Link,
@@ -45,9 +48,8 @@ pub(super) struct Cdn {
 /// What an edge adds to the site's own settings.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Setup {
-    /// For an outage, whose results must not depend on time. A duration sets `last_resort` for
-    /// pages and assets.
-    Outage(Option<HumanDuration>),
+    /// For an outage, whose results must not depend on time.
+    Outage,
     /// Nothing: it reacts to failures as in production.
     Protected,
     /// It serves no stale responses, and has no circuit breaker.
@@ -113,6 +115,44 @@ impl Cdn {
         Ok(Response { status, headers, body })
     }
 
+    /// Keeps a copy of each path for `time`, with one request in each `interval`. The flag marks a
+    /// start URL. The seed is cancelled after `max_time`, or if the site asks for fewer requests.
+    pub(super) async fn seed_for_outage(
+        &self,
+        paths: impl Iterator<Item = (&str, bool)>,
+        time: HumanDuration,
+        interval: Duration,
+        max_time: HumanDuration,
+    ) -> Result<SeedView, CommandError> {
+        let build_url = |(path, is_start)| {
+            Some(SeedUrl { is_start, ..SeedUrl::new(format!("{}{path}", self.base)).ok()? })
+        };
+        let order = SeedOrder {
+            urls: paths.filter_map(build_url).collect(),
+            for_outage_seconds: Some(time.get().as_secs()),
+            rate: Some((1.0 / interval.as_secs_f64()).clamp(*RATES.start(), *RATES.end())),
+            ..SeedOrder::default()
+        };
+        let admin = &self.edge.admin;
+        let deadline = Instant::now() + max_time.get();
+        let mut seed: SeedView = admin.post("/v1/seeds", &order).await?;
+        let target = format!("/v1/seeds/{}", seed.id);
+        while seed.state == SeedState::Running {
+            let is_limited = seed.failures.iter().any(|failure| failure.why.contains("429"));
+            if is_limited || Instant::now() >= deadline {
+                return Ok(admin.delete(&target).await?);
+            }
+            sleep(POLL_INTERVAL).await;
+            seed = admin.get(&target).await?;
+        }
+        Ok(seed)
+    }
+
+    /// The path of a seeded URL.
+    pub(super) fn find_path<'u>(&self, url: &'u str) -> &'u str {
+        url.strip_prefix(&self.base).unwrap_or(url)
+    }
+
     pub(super) async fn cut_link(&mut self) -> Result<(), CommandError> {
         self.link.cut().await;
         self.wait_idle().await
@@ -166,16 +206,13 @@ fn adapt_site(site: &Site, link: &OriginRef, setup: Setup) -> Result<Site, Comma
     let mut site = Site { preserve_host: true, default_host: None, ..site.clone() };
     let rule_origins = site.rule.iter_mut().flat_map(|rule| &mut rule.origin);
     site.origin.iter_mut().chain(rule_origins).for_each(|origin| origin.clone_from(link));
-    let settings = match setup {
-        Setup::Outage(None) | Setup::Protected => return Ok(site),
-        Setup::Outage(Some(time)) => format!("{PAGES_AND_ASSETS}\nlast_resort = \"{time}\""),
-        Setup::Unprotected => {
-            site.stale_max = Some(HumanDuration::secs(0));
-            site.stale_if_error = site.stale_max;
-            site.stale_if_disconnected = site.stale_max;
-            "last_resort = \"0s\"\nstale_if_error = \"0s\"".to_owned()
-        }
-    };
+    if setup != Setup::Unprotected {
+        return Ok(site);
+    }
+    site.stale_max = Some(HumanDuration::secs(0));
+    site.stale_if_error = site.stale_max;
+    site.stale_if_disconnected = site.stale_max;
+    let settings = "last_resort = \"0s\"\nstale_if_error = \"0s\"";
     // Without a path, validation would reject this rule for overriding an earlier one.
     site.rule.push(parse_toml(&format!("name = \"demo\"\nwhen.path_regex = [\"^\"]\n{settings}"))?);
     Ok(site)

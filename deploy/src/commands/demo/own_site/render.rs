@@ -9,10 +9,8 @@ use std::iter::once;
 use std::path::Path;
 
 use meridian_config::units::HumanDuration;
-use meridian_control_wire::outage::Fix;
 use meridian_load::document::{Document, Section};
 use meridian_load::page::plot::Plot;
-use meridian_report::outage::advice::PAGES_AND_ASSETS;
 
 use crate::commands::demo::own_site::report::{Kind, Report, Row};
 use crate::commands::demo::results::format_share;
@@ -30,7 +28,7 @@ type Cells = Vec<Vec<String>>;
 /// `page` is the file with the HTML report, if it was written.
 pub(super) fn format_text(report: &Report, page: Option<&Path>, has_details: bool) -> String {
     let mut summary = summarize_outcome(report);
-    summary.extend(suggest_rule(report));
+    summary.extend(suggest_command(report));
     summary.extend(
         page.map(|page| format!("Next: see the result for each URL in {}", page.display())),
     );
@@ -71,12 +69,12 @@ fn format_table(cells: &[Vec<String>], max_rows: usize) -> String {
 
 pub(super) fn format_page(report: &Report) -> String {
     let mut advice = summarize_outcome(report);
-    advice.extend(suggest_rule(report).map(|rule| format!("`{rule}`")));
+    advice.extend(suggest_command(report).map(|command| format!("`{command}`")));
     let table = |title: &str, rows| Section { title: title.to_owned(), rows, ..Section::default() };
     let method = format!(
         "Each URL was requested through a local edge, without cookies. Then the edge's link to the site was cut, and each \
          URL was requested again: at once, and after the cache was made {} older. URLs that failed went through the same \
-         steps at a second edge with last_resort = \"{}\" for pages and assets. Other hosts, and URLs that scripts compute, were not requested. \
+         steps at a second edge after `meridian seed --for-outage {}`. Other hosts, and URLs that scripts compute, were not requested. \
          The chart and the column \"lasts\" are the edge's forecast.",
         report.after, report.last_resort
     );
@@ -114,7 +112,7 @@ fn list_figures(report: &Report) -> Vec<(String, String)> {
     vec![
         (count(is_complete), format!("pages complete after {}", report.after)),
         (count(|row| row.survives), format!("answered after {}", report.after)),
-        (count(|row| row.survives || row.is_saved()), "answered with last_resort".to_owned()),
+        (count(|row| row.survives || row.is_saved()), "answered with copies".to_owned()),
     ]
 }
 
@@ -144,15 +142,14 @@ fn summarize_outcome(report: &Report) -> Vec<String> {
     let saved = count(Row::is_saved);
     let lost = count(Row::is_lost);
     if saved > 0 {
-        lines.push(format!("This rule in the site file saves {saved} of {lost} failing URLs:"));
+        lines.push(format!("This command saves {saved} of {lost} failing URLs:"));
     }
     lines
 }
 
-fn suggest_rule(report: &Report) -> Option<String> {
-    let rule =
-        format!("  [[rule]]\n  {PAGES_AND_ASSETS}\n  last_resort = \"{}\"", report.last_resort);
-    report.urls.iter().any(Row::is_saved).then_some(rule)
+fn suggest_command(report: &Report) -> Option<String> {
+    let command = format!("  meridian seed --crawl --for-outage {}", report.last_resort);
+    report.urls.iter().any(Row::is_saved).then_some(command)
 }
 
 fn build_cells<const N: usize>(
@@ -178,7 +175,7 @@ fn count_served(report: &Report) -> Cells {
         ]
     });
     build_cells(
-        ["answered", "before", "at once", &format!("after {}", report.after), "with last_resort"],
+        ["answered", "before", "at once", &format!("after {}", report.after), "with copies"],
         rows,
     )
 }
@@ -198,16 +195,7 @@ fn list_urls(report: &Report, is_listed: fn(&Row) -> bool) -> Cells {
     });
     let after = format!("after {}", report.after);
     build_cells(
-        [
-            "URL",
-            "before",
-            "at once",
-            &after,
-            "with last_resort",
-            "lasts",
-            "reason",
-            "Cache-Control",
-        ],
+        ["URL", "before", "at once", &after, "with copies", "lasts", "reason", "Cache-Control"],
         rows,
     )
 }
@@ -244,22 +232,12 @@ fn describe_reason(reason: &str) -> String {
 }
 
 fn describe_fix(report: &Report, row: &Row) -> String {
-    let fix = match (row.fix, row.reason.as_str()) {
-        (Some(Fix::LastResort), _) => return format!("last_resort = \"{}\"", report.last_resort),
-        (Some(Fix::StripCookie), _) => {
-            "set_cookie = \"strip\" and last_resort, but never for logins or personal pages"
-        }
-        _ if row.with_last_resort.is_none() => "not measured",
-        (_, "private" | "no-store") => {
-            "remove that directive at the origin, if it is the same for all visitors"
-        }
-        (_, "bypass") => "none: a rule sends it past the cache",
-        _ if ![200, 301].contains(&row.before) => {
-            "none: last_resort keeps only 200, 301 and cached redirects"
-        }
-        _ => "none: last_resort for pages and assets does not keep it",
-    };
-    fix.to_owned()
+    match (&row.seed_failure, row.with_last_resort) {
+        _ if row.is_saved() => format!("meridian seed --for-outage {}", report.last_resort),
+        (Some(cause), _) => format!("none: {cause}"),
+        (None, Some(_)) => "none: it was not seeded".to_owned(),
+        (None, None) => "not measured".to_owned(),
+    }
 }
 
 fn list_degraded_pages(report: &Report) -> Cells {

@@ -16,7 +16,7 @@ pub(super) struct Report {
     pub(super) site: String,
     /// The length of the outage.
     pub(super) after: HumanDuration,
-    /// The `last_resort` duration that was tried.
+    /// The time of the outage copies that were tried.
     pub(super) last_resort: HumanDuration,
     pub(super) urls: Vec<Row>,
     /// Notes about skipped URLs.
@@ -57,7 +57,7 @@ pub(super) struct Row {
     pub(super) before: u16,
     pub(super) at_once: u16,
     pub(super) after: u16,
-    /// The status during an outage with `last_resort` set. Only measured for URLs that did not
+    /// The status during an outage after `seed --for-outage`. Only measured for URLs that did not
     /// survive.
     pub(super) with_last_resort: Option<u16>,
     /// Whether the URL is still served at the end of the outage.
@@ -66,6 +66,8 @@ pub(super) struct Row {
     pub(super) seconds_left: Option<u64>,
     pub(super) reason: String,
     pub(super) fix: Option<Fix>,
+    /// Why the seed has kept no copy.
+    pub(super) seed_failure: Option<String>,
     /// The styles and scripts that a surviving page has lost.
     pub(super) lost_assets: Vec<String>,
 }
@@ -93,6 +95,7 @@ impl Row {
             seconds_left: initial.verdict.seconds_left,
             reason: verdict.reason.to_string(),
             fix: None,
+            seed_failure: None,
             lost_assets: Vec::new(),
         }
     }
@@ -105,12 +108,11 @@ impl Row {
         self.with_last_resort == Some(self.before)
     }
 
-    /// Records the result of the repeated outage, at the edge that has `last_resort` set.
-    pub(super) fn add_last_resort(&mut self, observation: &Observation) {
+    /// Records the result of the repeated outage, at the edge that was seeded for it.
+    pub(super) fn add_copy(&mut self, observation: &Observation, seed_failure: Option<String>) {
         self.with_last_resort = Some(observation.status);
-        // The other fixes have just been tried.
-        let untried = observation.verdict.fix.filter(|fix| *fix == Fix::StripCookie);
-        self.fix = if self.is_saved() { Some(Fix::LastResort) } else { untried };
+        self.fix = self.is_saved().then_some(Fix::Seed);
+        self.seed_failure = seed_failure;
     }
 }
 

@@ -21,6 +21,7 @@ use crate::commands::demo::own_site::cdn::Cdn;
 use crate::commands::demo::own_site::robots::Robots;
 use crate::commands::demo::own_site::target::Target;
 use crate::commands::load::paths::{SITEMAPS, parse_robots};
+use crate::commands::seed::crawl::decode_response;
 use crate::error::CommandError;
 use crate::output::print_notice;
 use crate::url_list;
@@ -77,7 +78,7 @@ impl Fetcher {
             }
             Ok(Ok(response)) => {
                 self.bytes += response.body.len();
-                Ok(response)
+                decode_response(response)
             }
             Ok(Err(ClientError::Url { .. })) => Err("the URL is invalid".to_owned()),
             Ok(Err(_)) => {
@@ -200,7 +201,7 @@ pub(super) async fn warm_cache(
 ) -> Result<(Crawl, Duration), CommandError> {
     let site = &target.start;
     let mut fetcher = Fetcher::new(Duration::from_secs(1) / args.rate.get(), args.max_time);
-    let mut crawl = Crawl::new(site, " (see --host)");
+    let mut crawl = Crawl::new(site, " (see --host)").with_assets();
     let start = async {
         let sitemaps = fetcher.read_robots(cdn, site, args.ignore_robots).await?;
         crawl.visit_start(extract_path(site), async |path| fetcher.fetch(cdn, path).await).await?;

@@ -39,6 +39,8 @@ pub(super) struct LogEntry {
     pub(super) duration: Duration,
     pub(super) first_byte: Option<Duration>,
     pub(super) upstream_time: Option<Duration>,
+    /// The `Age` of the response.
+    pub(super) age: Option<u64>,
     /// The end offset of each text field.
     pub(super) ends: [usize; TextField::COUNT],
 }
@@ -59,6 +61,7 @@ impl Default for LogEntry {
             duration: Duration::ZERO,
             first_byte: None,
             upstream_time: None,
+            age: None,
             ends: [0; TextField::COUNT],
         }
     }

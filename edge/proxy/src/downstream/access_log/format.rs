@@ -123,6 +123,7 @@ impl Formatter {
             Field::Upstream => {
                 entry.upstream_time.into_iter().for_each(|time| write_seconds(out, time))
             }
+            Field::Age => entry.age.into_iter().for_each(|age| write_number(out, age)),
             Field::TraceId => entry.trace.into_iter().for_each(|trace| write_display(out, trace)),
         }
     }
@@ -199,6 +200,10 @@ impl Formatter {
                 write_key(out, name);
                 write_seconds(out, time);
             }
+        }
+        if let Some(age) = entry.age {
+            write_key(out, "meridian.age");
+            write_number(out, age);
         }
         out.push(b'}');
     }

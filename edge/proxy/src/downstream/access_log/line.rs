@@ -5,11 +5,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use http::{HeaderName, Request, Response, header};
+use http::{HeaderName, HeaderValue, Request, Response, header};
 use meridian_config::signed_path::strip_token;
 use meridian_control_node::trace_context::trace_id;
 use meridian_control_wire::traffic::Cause;
 use meridian_edge_base::message::host;
+use meridian_edge_cache::store::header_lines::iter_headers;
 
 use crate::downstream::access_log::entry::{EntryView, LogEntry, TextField};
 use crate::downstream::access_log::queue::CoreQueue;
@@ -130,9 +131,20 @@ impl PendingLine {
     }
 
     pub(crate) fn record_response<B>(&mut self, response: &Response<B>, head: &[u8]) {
+        if self.targets.queue.is_some() {
+            let serialized = || Some(iter_headers(head).find(|(name, _)| *name == b"age")?.1);
+            let age =
+                response.headers().get(header::AGE).map(HeaderValue::as_bytes).or_else(serialized);
+            self.entry.age = age.and_then(|age| str::from_utf8(age).ok()?.trim().parse().ok());
+        }
         if self.targets.sample.is_some() {
             self.extras.read_response(response.status(), response.headers(), head);
         }
+    }
+
+    /// For a hit that is written without a `Response`.
+    pub(crate) fn set_age(&mut self, seconds: u64) {
+        self.entry.age = Some(seconds);
     }
 
     /// Records the time to first byte. `elapsed` is only called the first time.

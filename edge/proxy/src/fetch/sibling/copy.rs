@@ -96,6 +96,9 @@ pub(crate) struct CopyHead {
     /// `None`: the sibling runs 0.7.0, which may have cached it for a user.
     #[serde(default)]
     has_user_headers: Option<bool>,
+    /// The time of an outage copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    for_outage: Option<Duration>,
 }
 
 impl CopyHead {
@@ -141,6 +144,7 @@ impl CopyHead {
             audience: flags.audience,
             is_superseded: flags.is_superseded,
             has_user_headers: Some(flags.has_user_headers),
+            for_outage: head.is_outage_copy().then(|| head.last_resort_limit()),
         }
     }
 
@@ -170,6 +174,7 @@ impl CopyHead {
         let is_proven = self.audience == Audience::Anyone && self.has_user_headers.is_some();
         let source =
             if is_proven && matches!(source, Source::Get) { Source::Proven } else { source };
+        let source = self.for_outage.map_or(source, Source::OutageCopy);
         let verdict = asking.judge(source, &response, times);
         let may_be_personal = |head: &Storable| {
             let policy = site.apply_rules(key, response.status, response.headers);

@@ -80,7 +80,8 @@ impl Import<'_> {
         read_variants(core, site, RuleSet::NONE, key).await; // the disk may have newer ones
         let max_variants = usize::from(edge.settings().cache.max_variants.get());
         let mut overall = MoveResult::Absent;
-        for variant in 0..max_variants {
+        // An outage copy does not count as a variant.
+        for variant in 0..=max_variants {
             let mut has_more = false;
             let fetching = timeout(COPY_TIMEOUT, self.fetch_variant(key, variant, &mut has_more));
             let result = match fetching.await {
@@ -295,8 +296,9 @@ impl Import<'_> {
         let new = CacheObject::clone(&entry);
         let is_better = |old: &CacheObject| self.should_replace(old, &new, now);
         // Also a variant with another `Vary`, which the commit would remove.
-        if let Lookup::Found(old) =
-            store.select(new.key(), &store.variants(new.key()), request, now)
+        if !new.head().is_outage_copy()
+            && let Lookup::Found(old) =
+                store.select(new.key(), &store.variants(new.key()), request, now)
             && !is_better(&old)
             && old.head().vary.names().ne(new.head().vary.names())
         {

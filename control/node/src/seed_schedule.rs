@@ -1,4 +1,5 @@
-//! Schedules seed orders: which URLs each edge still has to fetch. Pure state of the leader.
+//! Schedules seed orders: which URLs each edge still has to fetch. Pure state of the leader, or
+//! of an edge without a control plane.
 //!
 //! An edge requests work, and reports the results of all earlier tasks in the same request. Tasks
 //! that it does not mention were lost, and are assigned again. Nothing is on disk: a new leader
@@ -19,12 +20,22 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use meridian_config::units::{NodeName, Region};
-use meridian_control_node::backoff::Backoff;
-use meridian_control_node::tokens::Fingerprint;
 use meridian_control_wire::seed::{
     Digest, MAX_TASKS, SeedFailure, SeedOrder, SeedOutcome, SeedProgress, SeedResult, SeedState,
     SeedTask, SeedView, Timestamp,
 };
+
+use crate::backoff::Backoff;
+use crate::tokens::Fingerprint;
+
+/// Seeds that are remembered. Beyond that, the oldest finished ones are removed.
+pub const MAX_SEEDS: usize = 100;
+
+/// How often an edge tries a URL: enough for half a minute without the origin.
+pub const MAX_ATTEMPTS: u32 = 10;
+
+/// With a rate, an edge gets the tasks for this time, so that progress shows and a cancellation applies soon.
+const BATCH_TIME: Duration = Duration::from_secs(2);
 
 /// Max failures and differences reported for a seed order.
 const MAX_REPORTED: usize = 100;
@@ -39,30 +50,35 @@ const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
 /// A running seed order.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct SeedJob {
-    pub(crate) id: String,
+pub struct SeedJob {
+    /// The id of the seed.
+    pub id: String,
     /// The revision of its register.
-    pub(crate) revision: u64,
-    pub(crate) order: SeedOrder,
+    pub revision: u64,
+    /// What to do.
+    pub order: SeedOrder,
     /// Name of the token that created the seed.
-    pub(crate) by: String,
-    pub(crate) at: Timestamp,
+    pub by: String,
+    /// When it was accepted.
+    pub at: Timestamp,
 }
 
 /// An edge that can work on seed orders.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Worker {
-    pub(crate) name: NodeName,
-    pub(crate) region: Region,
+pub struct Worker {
+    /// Its name.
+    pub name: NodeName,
+    /// Its region.
+    pub region: Region,
     /// Identifies the edge's registration.
-    pub(crate) secret: Fingerprint,
+    pub secret: Fingerprint,
     /// The edge has been silent for so long that seed orders no longer wait for it.
-    pub(crate) is_lost: bool,
+    pub is_lost: bool,
 }
 
 /// All running seed orders.
 #[derive(Debug, Default)]
-pub(crate) struct SeedScheduler {
+pub struct SeedScheduler {
     /// The jobs, oldest first.
     jobs: Vec<JobState>,
 }
@@ -214,6 +230,9 @@ impl JobState {
 
     /// Records the digests of an edge, and notes differences between edges.
     fn compare_digests(&mut self, results: &[&SeedResult]) {
+        if self.job.order.for_outage_seconds.is_some() {
+            return; // a page that is never cached usually has a token or a time
+        }
         for result in results {
             if let SeedOutcome::Stored { sha256, .. } = &result.outcome
                 && *self.digests.entry(result.number).or_insert(*sha256) != *sha256
@@ -221,6 +240,12 @@ impl JobState {
                 self.differing.insert(result.number);
             }
         }
+    }
+
+    /// The min time between two requests of one edge.
+    fn compute_interval(&self) -> Option<Duration> {
+        let edges = self.edges.values().filter(|edge| !edge.is_lost).count().max(1);
+        Duration::try_from_secs_f64(edges as f64 / self.job.order.rate?).ok()
     }
 
     fn url(&self, number: u32) -> String {
@@ -267,29 +292,35 @@ impl JobState {
 
 impl SeedScheduler {
     /// Whether this revision of the seed order is scheduled.
-    pub(crate) fn has_job(&self, id: &str, revision: u64) -> bool {
+    pub fn has_job(&self, id: &str, revision: u64) -> bool {
         self.jobs.iter().any(|state| state.job.id == id && state.job.revision == revision)
     }
 
-    pub(crate) fn add_job(&mut self, job: Arc<SeedJob>) {
-        self.jobs.retain(|state| state.job.id != job.id);
+    /// Schedules a seed order, in place of one with the same id.
+    pub fn add_job(&mut self, job: Arc<SeedJob>) {
+        self.remove_job(&job.id);
         let (edges, digests, differing) = Default::default();
         self.jobs.push(JobState { job, edges, digests, differing });
         self.jobs.sort_by_key(|state| state.job.revision);
     }
 
     /// Drops all jobs except those in `live`, by id and revision.
-    pub(crate) fn retain_jobs(&mut self, live: &BTreeMap<String, u64>) {
+    pub fn retain_jobs(&mut self, live: &BTreeMap<String, u64>) {
         self.jobs.retain(|state| live.get(&state.job.id) == Some(&state.job.revision));
     }
 
+    /// Drops a seed order.
+    pub fn remove_job(&mut self, id: &str) {
+        self.jobs.retain(|state| state.job.id != id);
+    }
+
     /// Drops all jobs, when the leader changes.
-    pub(crate) fn clear(&mut self) {
+    pub fn clear(&mut self) {
         self.jobs.clear();
     }
 
     /// Updates the list of edges.
-    pub(crate) fn set_workers(&mut self, workers: &[Worker]) {
+    pub fn set_workers(&mut self, workers: &[Worker]) {
         for state in &mut self.jobs {
             let mut before = std::mem::take(&mut state.edges);
             let targeted = workers.iter().filter(|worker| state.targets_region(&worker.region));
@@ -308,7 +339,7 @@ impl SeedScheduler {
     }
 
     /// Whether there is work for `edge` now.
-    pub(crate) fn has_work(&self, edge: &NodeName, now: Instant) -> bool {
+    pub fn has_work(&self, edge: &NodeName, now: Instant) -> bool {
         self.jobs.iter().any(|state| {
             let edge_tasks = state.edges.get(edge);
             edge_tasks.is_some_and(|edge_tasks| {
@@ -319,7 +350,7 @@ impl SeedScheduler {
 
     /// Records the results of all tasks of `edge`, and assigns new ones. `wall` is the time since
     /// 1970.
-    pub(crate) fn exchange_tasks(
+    pub fn exchange_tasks(
         &mut self,
         edge: &NodeName,
         results: &[SeedResult],
@@ -329,11 +360,13 @@ impl SeedScheduler {
     ) -> Vec<SeedTask> {
         let mut tasks = Vec::new();
         let mut url_bytes = 0;
+        let mut time = Duration::ZERO;
         for state in &mut self.jobs {
             let reported: Vec<_> =
                 results.iter().filter(|reported| reported.seed == state.job.id).collect();
             state.compare_digests(&reported);
             let urls = state.urls();
+            let interval = state.compute_interval();
             let Some(edge_tasks) = state.edges.get_mut(edge) else { continue };
             edge_tasks.record_results(&reported, max_attempts, now);
             let pin_ms = state
@@ -343,6 +376,7 @@ impl SeedScheduler {
                 .map(|until| Timestamp::from_unix(until.remaining(wall)).ms);
             while tasks.len() < MAX_TASKS
                 && url_bytes < MAX_URL_BYTES
+                && time < BATCH_TIME
                 && !edge_tasks.is_backing_off(now)
             {
                 let Some(number) = edge_tasks.assign_next(urls) else { break };
@@ -351,21 +385,28 @@ impl SeedScheduler {
                     break;
                 };
                 url_bytes += url.url.len();
-                let seed = state.job.id.clone();
-                let url = url.clone();
-                tasks.push(SeedTask { seed, number, url, pin_ms });
+                time += interval.unwrap_or_default();
+                tasks.push(SeedTask {
+                    seed: state.job.id.clone(),
+                    number,
+                    url: url.clone(),
+                    pin_ms,
+                    for_outage_seconds: state.job.order.for_outage_seconds,
+                    refresh: state.job.order.refresh,
+                    interval_micros: interval.and_then(|it| it.as_micros().try_into().ok()),
+                });
             }
         }
         tasks
     }
 
     /// The progress of a seed order.
-    pub(crate) fn view(&self, id: &str) -> Option<SeedView> {
+    pub fn view(&self, id: &str) -> Option<SeedView> {
         self.jobs.iter().find(|state| state.job.id == id).map(JobState::view)
     }
 
     /// Finished seed orders with their results.
-    pub(crate) fn finished_jobs(&self) -> Vec<(Arc<SeedJob>, SeedView)> {
+    pub fn finished_jobs(&self) -> Vec<(Arc<SeedJob>, SeedView)> {
         let is_finished = |state: &&JobState| {
             state
                 .edges

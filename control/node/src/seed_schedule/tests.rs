@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use meridian_config::units::NodeName;
-use meridian_control_node::tokens::Fingerprint;
 use meridian_control_wire::seed::{
     Digest, SeedOrder, SeedOutcome, SeedResult, SeedState, SeedTask, SeedUrl, Timestamp,
 };
 use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
 
 use super::{MAX_BACKOFF, SeedJob, SeedScheduler, Worker};
+use crate::tokens::Fingerprint;
 
 const TRIES: u32 = 3;
 
@@ -26,6 +26,7 @@ fn job(id: &str, urls: usize, regions: &[&str]) -> Arc<SeedJob> {
         urls: (0..urls).map(url).collect(),
         regions: regions.iter().map(|region| region.parse().unwrap()).collect(),
         pin_until: Some(Timestamp { ms: 5_000 }),
+        ..SeedOrder::default()
     };
     Arc::new(SeedJob {
         id: id.to_owned(),
@@ -80,6 +81,19 @@ fn orders_end_when_all_edges_have_everything() {
     assert!(exchange(&mut desk, "fra-1", &reported, now).is_empty());
     let (_, view) = desk.finished_jobs().remove(0);
     assert_eq!((view.state, view.edges[0].stored, view.edges[0].bytes), (SeedState::Done, 40, 400));
+}
+
+#[test]
+fn the_edges_share_a_rate_and_get_the_tasks_for_two_seconds() {
+    let (mut desk, now) = (SeedScheduler::default(), start());
+    let mut job = Arc::unwrap_or_clone(job("a", 40, &[]));
+    job.order.rate = Some(6.0);
+    desk.add_job(Arc::new(job));
+    desk.set_workers(&["fra-1", "iad-1", "nrt-1"].map(|name| worker(name, "x")));
+
+    let tasks = exchange(&mut desk, "fra-1", &[], now);
+
+    assert_eq!(Vec::from_iter(tasks.iter().map(|task| task.interval_micros)), [Some(500_000); 4]);
 }
 
 #[test]
