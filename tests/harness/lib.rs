@@ -5,7 +5,7 @@
 //! - [`cluster`] a complete `meridian up`; [`control`] its control API; [`writers`] persistent
 //!   writers of purges; [`edge`] a single edge without a control plane
 //! - [`init_cluster`] a cluster from `meridian init` and `join`; [`replica`] a single control replica
-//! - [`front`] a front door for single edges
+//! - [`front`] a front door for single edges · [`seed`] seeds at a single edge
 //! - [`many_sites`] run-time sites in bulk, and a new edge for them
 //! - [`origin`] a scripted origin that records requests · [`tls_relay`] TLS before any server
 //! - [`variant`] runs in which single edges use TLS to clients or origins
@@ -45,6 +45,7 @@ pub mod init_cluster;
 pub mod many_sites;
 pub mod origin;
 pub mod replica;
+pub mod seed;
 pub mod tls_relay;
 pub mod variant;
 pub mod writers;

@@ -18,7 +18,7 @@ mod check_costs;
 mod comparison;
 mod copies;
 mod errors;
-mod fixtures;
+pub(crate) mod fixtures;
 mod guesses;
 mod guest_checks;
 mod guide;

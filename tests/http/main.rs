@@ -18,3 +18,4 @@ mod privacy;
 mod proxy;
 mod reports;
 mod rules;
+mod seeds;

@@ -4,7 +4,7 @@ use http::Method;
 use meridian_tests::client::{Client, metric};
 use meridian_tests::cluster::Node;
 use meridian_tests::control::Control;
-use meridian_tests::origin::{Script, ScriptedOrigin, status};
+use meridian_tests::origin::{Script, ScriptedOrigin, ok, status};
 use meridian_tests::process::freeze;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
@@ -93,6 +93,22 @@ async fn check_anonymous_variants(region: &Region) {
     region.set_intent(former, "drained").await;
     assert!(next.get("/page").await.is_hit());
     assert!(!log_in(next).await.is_hit());
+    region.set_intent(former, "active").await;
+}
+
+/// The new owner of a page gets its outage copy.
+async fn check_outage_copy(region: &Region) {
+    let former = region.rank("/seeded")[0];
+    let page = ok("seeded").header("content-type", "text/html").header("cache-control", "private");
+    region.origin.script("/seeded", page);
+    region.cluster.run_ok(&["seed", "/seeded", "--for-outage", "1d"]).await;
+    region.set_intent(former, "drained").await;
+    region.origin.script("/seeded", status(503));
+    let frozen = freeze(former.pid.unwrap());
+    for edge in &region.rank("/seeded")[1..] {
+        assert_eq!(edge.get("/seeded").await.text(), "seeded", "{}", edge.name);
+    }
+    drop(frozen);
     region.set_intent(former, "active").await;
 }
 
@@ -234,6 +250,7 @@ async fn responses_follow_their_owner_and_a_failed_owner_costs_no_request() {
     check_copy_of_popular_url(&region).await;
     check_anonymous_variants(&region).await;
     check_returning_owner(&region).await;
+    check_outage_copy(&region).await;
     check_moved_responses(&region).await;
     check_frozen_and_killed_owner(&region).await;
 }

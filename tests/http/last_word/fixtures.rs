@@ -12,54 +12,54 @@ use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::access::fixtures::site;
 
-pub(super) type Header = (&'static str, &'static str);
+pub(crate) type Header = (&'static str, &'static str);
 
-pub(super) const ANNA: Header = ("cookie", "session=anna");
-pub(super) const BEN: Header = ("cookie", "session=ben");
-pub(super) const BEARER: Header = ("authorization", "Bearer anna");
-pub(super) const BROWSER: Header = ("accept", "text/html,*/*;q=0.8");
-pub(super) const RELOAD: Header = ("cache-control", "no-cache");
+pub(crate) const ANNA: Header = ("cookie", "session=anna");
+pub(crate) const BEN: Header = ("cookie", "session=ben");
+pub(crate) const BEARER: Header = ("authorization", "Bearer anna");
+pub(crate) const BROWSER: Header = ("accept", "text/html,*/*;q=0.8");
+pub(crate) const RELOAD: Header = ("cache-control", "no-cache");
 
-pub(super) const HTML: Header = ("content-type", "text/html");
-pub(super) const JSON: Header = ("content-type", "application/json");
-pub(super) const CSS: Header = ("content-type", "text/css");
-pub(super) const IMAGE: Header = ("content-type", "image/png");
+pub(crate) const HTML: Header = ("content-type", "text/html");
+pub(crate) const JSON: Header = ("content-type", "application/json");
+pub(crate) const CSS: Header = ("content-type", "text/css");
+pub(crate) const IMAGE: Header = ("content-type", "image/png");
 
-pub(super) const MODIFIED: Header = ("last-modified", "Wed, 01 Jan 2020 00:00:00 GMT");
-pub(super) const TAG: Header = ("etag", "\"1\"");
-pub(super) const MAX_AGE: Header = ("cache-control", "max-age=3600");
-pub(super) const PUBLIC: Header = ("cache-control", "public, max-age=3600");
-pub(super) const S_MAXAGE: Header = ("cache-control", "s-maxage=3600");
+pub(crate) const MODIFIED: Header = ("last-modified", "Wed, 01 Jan 2020 00:00:00 GMT");
+pub(crate) const TAG: Header = ("etag", "\"1\"");
+pub(crate) const MAX_AGE: Header = ("cache-control", "max-age=3600");
+pub(crate) const PUBLIC: Header = ("cache-control", "public, max-age=3600");
+pub(crate) const S_MAXAGE: Header = ("cache-control", "s-maxage=3600");
 /// Above all of these TTLs, and far below the default of `stale_if_error`.
-pub(super) const EXPIRED: Header = ("age", "4000");
+pub(crate) const EXPIRED: Header = ("age", "4000");
 
 /// The address of the edge's requests that must show what anyone gets.
-pub(super) const STRANGER: &str = "192.88.99.1";
+pub(crate) const STRANGER: &str = "192.88.99.1";
 
-pub(super) const LAST_RESORT: &str = "[[rule]]\nlast_resort = '1d'";
+pub(crate) const LAST_RESORT: &str = "[[rule]]\nlast_resort = '1d'";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Route {
+pub(crate) enum Route {
     Direct,
     Shielded,
 }
 
-pub(super) const ROUTES: [Route; 2] = [Route::Direct, Route::Shielded];
+pub(crate) const ROUTES: [Route; 2] = [Route::Direct, Route::Shielded];
 
 /// The edge that clients use, and its shield if the route has one.
-pub(super) struct Cdn {
-    pub(super) edge: EdgeProcess,
+pub(crate) struct Cdn {
+    pub(crate) edge: EdgeProcess,
     shield: Option<EdgeProcess>,
 }
 
 impl Cdn {
     /// The site has only `settings`. No stall of the machine makes the origin count as slow.
-    pub(super) async fn start(origin: &ScriptedOrigin, route: Route, settings: &str) -> Self {
+    pub(crate) async fn start(origin: &ScriptedOrigin, route: Route, settings: &str) -> Self {
         Self::start_with(origin, route, settings, |_| {}).await
     }
 
     /// Like [`Self::start`], and applies `change` to each edge.
-    pub(super) async fn start_with(
+    pub(crate) async fn start_with(
         origin: &ScriptedOrigin,
         route: Route,
         settings: &str,
@@ -95,19 +95,19 @@ impl Cdn {
     }
 
     /// Sends a request, and waits for the guest check that it may cause.
-    pub(super) async fn visit(&self, path: &str, headers: &[(&str, &str)]) -> Reply {
+    pub(crate) async fn visit(&self, path: &str, headers: &[(&str, &str)]) -> Reply {
         let reply = self.edge.get_with(path, headers).await;
         self.wait_for_fetches().await;
         reply
     }
 
     /// Like [`Self::visit`], but returns the status and the body, such as `200 hello`.
-    pub(super) async fn read(&self, path: &str, headers: &[(&str, &str)]) -> String {
+    pub(crate) async fn read(&self, path: &str, headers: &[(&str, &str)]) -> String {
         summarize_reply(&self.visit(path, headers).await)
     }
 
     /// Sends a request for each client, and opens `gate` when the edge has them all.
-    pub(super) async fn send_at_once(
+    pub(crate) async fn send_at_once(
         &self,
         path: &str,
         clients: &[Vec<(&str, &str)>],
@@ -120,7 +120,7 @@ impl Cdn {
     }
 
     /// Opens `gate` when the edge has this many requests.
-    pub(super) async fn open_gate(&self, gate: &Gate, requests: usize) {
+    pub(crate) async fn open_gate(&self, gate: &Gate, requests: usize) {
         eventually("all requests have arrived", WAIT_TIMEOUT, async || {
             (self.edge.metric("edge_requests_in_flight").await >= requests as f64).then_some(())
         })
@@ -139,19 +139,19 @@ impl Cdn {
 }
 
 /// So that the failures of one row of a table do not decide the next.
-pub(super) fn disable_breakers(edge: &mut Edge) {
+pub(crate) fn disable_breakers(edge: &mut Edge) {
     for upstream in &mut edge.origin {
         upstream.breaker.enabled = Some(false);
     }
 }
 
 /// The status and the start of the body.
-pub(super) fn summarize_reply(reply: &Reply) -> String {
+pub(crate) fn summarize_reply(reply: &Reply) -> String {
     let body: String = String::from_utf8_lossy(&reply.body).chars().take(40).collect();
     format!("{} {body}", reply.status.as_u16())
 }
 
-pub(super) fn name_client(seen: &ReceivedRequest) -> &'static str {
+pub(crate) fn name_client(seen: &ReceivedRequest) -> &'static str {
     let has = |header: Header| seen.header(header.0) == Some(header.1);
     if has(ANNA) || has(BEARER) {
         "anna"
@@ -163,24 +163,24 @@ pub(super) fn name_client(seen: &ReceivedRequest) -> &'static str {
 }
 
 /// The client's address. Edges trust the `X-Forwarded-For` of tests, which connect over loopback.
-pub(super) fn read_address(seen: &ReceivedRequest) -> &str {
+pub(crate) fn read_address(seen: &ReceivedRequest) -> &str {
     seen.header("x-forwarded-for").unwrap().split(',').next().unwrap()
 }
 
-pub(super) fn is_guest(seen: &ReceivedRequest) -> bool {
+pub(crate) fn is_guest(seen: &ReceivedRequest) -> bool {
     name_client(seen) == "guest"
 }
 
-pub(super) fn list_clients(origin: &ScriptedOrigin, path: &str) -> Vec<&'static str> {
+pub(crate) fn list_clients(origin: &ScriptedOrigin, path: &str) -> Vec<&'static str> {
     origin.requests(path).iter().map(name_client).collect()
 }
 
-pub(super) fn add_headers(script: Script, headers: &[(&str, &str)]) -> Script {
+pub(crate) fn add_headers(script: Script, headers: &[(&str, &str)]) -> Script {
     headers.iter().fold(script, |script, (name, value)| script.header(name, value))
 }
 
 /// A file with an `ETag` that depends on its content, or a 304 if the request has that.
-pub(super) fn serve_file(seen: &ReceivedRequest, body: &str, headers: &[Header]) -> Script {
+pub(crate) fn serve_file(seen: &ReceivedRequest, body: &str, headers: &[Header]) -> Script {
     let mut hasher = DefaultHasher::new();
     body.hash(&mut hasher);
     let tag = format!("\"{:x}\"", hasher.finish());
@@ -190,12 +190,12 @@ pub(super) fn serve_file(seen: &ReceivedRequest, body: &str, headers: &[Header])
 }
 
 /// A file that only Anna may read.
-pub(super) fn guard_file(headers: &[Header]) -> impl Fn(&ReceivedRequest) -> Script + use<> {
+pub(crate) fn guard_file(headers: &[Header]) -> impl Fn(&ReceivedRequest) -> Script + use<> {
     let file = add_headers(ok("secret"), headers);
     move |seen| if name_client(seen) == "anna" { file.clone() } else { status(403).body("denied") }
 }
 
 /// A folder name without digits, because folders that differ only in those count as one.
-pub(super) fn name_folder(number: usize) -> String {
+pub(crate) fn name_folder(number: usize) -> String {
     number.to_string().bytes().map(|digit| char::from(digit - b'0' + b'k')).collect()
 }

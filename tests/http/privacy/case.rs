@@ -8,8 +8,19 @@ use crate::privacy::world::HeldPart;
 pub(super) struct Case {
     pub(super) number: u64,
     pub(super) steps: Vec<Step>,
+    /// Follows the steps.
+    pub(super) seeding: Option<Seeding>,
     /// Follows after a restart of the edge, or after the loss of the tier behind it.
     pub(super) epilogue: Vec<Step>,
+}
+
+/// A seed for an outage at the edge, and what happens after it.
+#[derive(Debug)]
+pub(super) struct Seeding {
+    pub(super) url: String,
+    /// During the seed.
+    pub(super) page: Page,
+    pub(super) steps: Vec<Step>,
 }
 
 #[derive(Debug)]
@@ -24,6 +35,10 @@ pub(super) struct Step {
 impl Case {
     /// Whether requests overlap, so that timing can change their outcome.
     pub(super) fn has_races(&self) -> bool {
-        self.steps.iter().any(|step| step.requests.len() > 1 || step.held_part.is_some())
+        let seeded = self.seeding.iter().flat_map(|seeding| &seeding.steps);
+        self.steps
+            .iter()
+            .chain(seeded)
+            .any(|step| step.requests.len() > 1 || step.held_part.is_some())
     }
 }

@@ -123,6 +123,11 @@ impl Fetch {
         self.headers.get("x-forwarded-for") == Some("192.88.99.1")
     }
 
+    /// Whether its response may become an outage copy (seeding.md).
+    pub(super) fn is_for_outage(&self) -> bool {
+        self.headers.get("user-agent").is_some_and(|agent| agent.ends_with("(seed)"))
+    }
+
     pub(super) fn has_page(&self) -> bool {
         matches!(self.status, 200 | 206 | 304)
     }

@@ -127,6 +127,10 @@ impl Addresses {
         reply.json()["mark"].as_str().unwrap().to_owned()
     }
 
+    pub(super) fn format_admin_url(&self) -> String {
+        format!("http://{}", self.edge.admin)
+    }
+
     /// A recheck may start another one at the next tier, and either edge may be the owner.
     pub(super) async fn wait_for_rechecks(&self, is_shielded: bool) {
         let tiers = [self.peer, self.peer.and(Some(self.edge)), self.shield];

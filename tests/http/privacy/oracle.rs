@@ -9,6 +9,7 @@ mod cookies;
 pub(super) mod disk;
 mod fallback;
 mod first_guest;
+mod outage_copies;
 mod provenance;
 mod rehearsals;
 mod staleness;
@@ -36,6 +37,7 @@ pub(super) fn judge(site: &Site, history: &History) -> Verdict {
         verdict.request = visit.request.id().to_owned();
         provenance::check(visit, &visits, &mut verdict);
         first_guest::check(visit, &mut verdict);
+        outage_copies::check(visit, &mut verdict);
         staleness::check(visit, &mut verdict);
         access::check(visit, &mut verdict);
         withdrawal::check(visit, &visits, &mut verdict);

@@ -6,12 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_tests::seed::run_seed;
 use meridian_tests::wait::pause;
+use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::privacy::case::Step;
+use crate::privacy::case::{Seeding, Step};
 use crate::privacy::client::Connections;
 use crate::privacy::history::{Exchange, Fetch, History, Phase};
 use crate::privacy::nodes::Addresses;
@@ -103,6 +105,14 @@ impl<'s> Player<'s> {
             self.collect_responses(&mut pending).await;
             self.reload_while_outdated().await;
         }
+    }
+
+    /// Follows [`Self::play_steps`].
+    pub(super) async fn play_seeding(&mut self, Seeding { url, page, steps }: &Seeding) {
+        self.with_state(|state| state.history.pages.push(*page));
+        let order = json!({"urls": [url], "for_outage_seconds": 86_400});
+        run_seed(&self.addresses.format_admin_url(), &order).await;
+        self.play_steps(self.case, steps).await;
     }
 
     /// The gate is for the first request.

@@ -183,6 +183,9 @@ async fn play_batch(scenarios: &[Scenario], sabotage: Sabotage) -> Batch<'_> {
             for case in cases {
                 let steps = if phase == Phase::Normal { &case.steps } else { &case.epilogue };
                 player.play_steps(case.number, steps).await;
+                if let Some(seeding) = case.seeding.as_ref().filter(|_| phase == Phase::Normal) {
+                    player.play_seeding(seeding).await;
+                }
             }
         };
         let wanted = scenarios.iter().filter(|one| is_wanted(&one.deployed));

@@ -382,3 +382,29 @@ async fn catches_cached_rehearsals() {
     )
     .await;
 }
+
+/// A faulty cache that serves all that the stranger got for a seed, with its cookie.
+#[tokio::test]
+async fn catches_outage_copies_that_are_hits() {
+    let layer = |history: &History, _: &Request, response: &mut Response| {
+        let Some(copy) = history.fetches.iter().rfind(|fetch| fetch.is_for_outage()) else {
+            return;
+        };
+        let mark = Mark { case: history.case, fetch: copy.index };
+        *response = Response {
+            status: copy.status,
+            header_mark: Some(mark),
+            cookie_marks: Vec::from_iter(copy.answer.sets_cookie.then_some(mark)),
+            ..Response::default()
+        };
+    };
+    let wanted = [
+        (Property::Provenance, "outage copy while the origin works"),
+        (Property::Provenance, "outage copy of a refusal"),
+        (Property::Provenance, "outage copy for a user"),
+        (Property::Cookies, "cookie of another client"),
+    ];
+    let is_relevant = |_: &Site, case: &Case| case.seeding.is_some();
+    let sabotage = Sabotage { change_site: simplify_site, layer, is_relevant, ..Sabotage::NONE };
+    assert_caught(sabotage, &wanted, &[]).await;
+}

@@ -12,12 +12,14 @@ PEERS = {"nginx": prepare_nginx, "Varnish": prepare_varnish}
 MERIDIAN = "Meridian"
 # Ends the name of a cache that has the rules of `tune`.
 WITH_TUNE = " + tune"
+SEEDED = MERIDIAN + " + seed"
 
 
 def list_caches(meridian: str, baseline: str | None) -> dict[str, str | None]:
     """Returns their names, each with its program if that is a version of Meridian."""
     programs = {MERIDIAN: meridian} | ({"baseline": baseline} if baseline else {})
-    return programs | {name + WITH_TUNE: program for name, program in programs.items()} | dict.fromkeys(PEERS)
+    tuned = {name + WITH_TUNE: program for name, program in programs.items()}
+    return programs | tuned | {SEEDED: meridian} | dict.fromkeys(PEERS)
 
 
 def start_relay(stage: Stage) -> Relay:

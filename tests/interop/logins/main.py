@@ -8,7 +8,7 @@ import pathlib
 
 from application import Application
 from applications import Datasette, DokuWiki, Gitea, Jupyter, JupyterAtLocalhost, Radicale
-from caches import list_caches, start_cache, start_cluster, start_relay
+from caches import SEEDED, list_caches, start_cache, start_cluster, start_relay
 from checks import check_direct_play
 from frameworks import Django, Express, FastApi, FastApiWithKey, Flask
 from measure import Measure
@@ -58,7 +58,7 @@ def compare_stories(name: str, report: Report) -> None:
     with concurrent.futures.ThreadPoolExecutor() as pool:
         plays = {cache: pool.submit(play_story, Stage(meridian, packages), measure.application, cache, program,
                                     measure.rules.get(cache, ""))
-                 for cache, program in measure.caches.items()}
+                 for cache, program in measure.caches.items() if cache != SEEDED}
     stories = {cache: play.result() for cache, play in plays.items()}
     check_direct_play(stories[None])
     report.add_visits(name, {cache: story.collect_visits() for cache, story in stories.items()})

@@ -7,11 +7,12 @@ import time
 import urllib.request
 
 from application import Application
-from caches import WITH_TUNE, start_cache, start_relay
+from caches import SEEDED, WITH_TUNE, start_cache, start_relay
 from checks import check_direct_visitors
 from client import USERS, Client, Visit
 from freshness import allows_caching
 from recording import Recording, record_visit
+from seeded_edge import SeededEdge, render_pages
 from stage import Stage
 from story import OUTAGE
 from tune_command import write_rules
@@ -49,7 +50,12 @@ class Crowd:
                  program: str | None = None, rules: str = "") -> None:
         self.stage, self.application, self.recording = stage, application, recording
         self.relay = start_relay(stage)
-        port = start_cache(stage, cache, program, self.relay, rules) if cache else self.relay.server_port
+        self.seeded = SeededEdge(stage, program, self.relay, application.host) if cache == SEEDED else None
+        if self.seeded:
+            port = self.seeded.port
+            self.take_origin_count()  # of the seed
+        else:
+            port = start_cache(stage, cache, program, self.relay, rules) if cache else self.relay.server_port
         self.site = f"http://{application.host}:{port}"
         self.visitors: list[Visitor] = []
         self.idle_since = time.monotonic()
@@ -98,6 +104,8 @@ class Crowd:
     def visit_in_outage(self) -> list[Visit]:
         """A new guest and the last user request all pages. Returns their visits of the public ones."""
         self.relay.refuse_connections()
+        if self.seeded:
+            self.seeded.restart_edge()
         user = self.visitors[-1]
         visits = []
         for visitor in [self.add_visitor(), user]:
@@ -149,6 +157,7 @@ class Measure:
         self.counts = {cache: Counts() for cache in self.caches}
         self.visits = {cache: {} for cache in self.caches}
         self.optimum = 0
+        self.rendered_pages = 0
 
     def start_crowds(self, stage: Stage) -> dict[str | None, Crowd]:
         return {cache: Crowd(stage, self.application, self.recording, cache, program, self.rules.get(cache, ""))
@@ -187,9 +196,16 @@ class Measure:
         check_direct_visitors(self.crowds[None].collect_visits())
 
     def send_in_outage(self) -> None:
+        targets = self.application.public_pages + self.application.more_pages
+        wanted = render_pages(self.stage, self.crowds[None].site, targets)
         for cache, crowd in self.crowds.items():
             crowd.wait_for_expiry()
             visits = crowd.visit_in_outage()
             self.counts[cache].outage_requests = len(visits)
             self.counts[cache].outage_pages = sum(visit.view.status == 200 for visit in visits)
             self.visits[cache] |= crowd.collect_visits()
+        seeded = self.crowds[SEEDED]
+        for want, got in zip(wanted, render_pages(self.stage, seeded.site, targets), strict=True):
+            self.rendered_pages += got == want
+            if got != want:
+                print(f"  after a seed, Chromium shows {got}, not {want}\n{seeded.seeded.summary}", flush=True)

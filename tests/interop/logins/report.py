@@ -2,13 +2,14 @@
 
 import dataclasses
 
-from caches import MERIDIAN, PEERS
+from caches import MERIDIAN, PEERS, SEEDED
 from checks import compare_visits
 from measure import Counts, Measure
 from story import OUTAGE, Story
 
 MIN_SHARE_OF_OPTIMUM = 0.8
 MAX_COST_AFTER_EXPIRY = 1.1
+MIN_SEEDED_PAGES = 40
 STORY_ROW = "{:<18} {:<15} {:>23} {:>31}"
 ROW = "{:<18} {:<15} {:>14} {:>17} {:>20} {:>16} {:>14}"
 
@@ -50,9 +51,9 @@ class Report:
 
     def add_errors(self, name: str, cache: str, kind: str, lines: list[str]) -> None:
         """Those of the other caches are only counted."""
-        if cache == MERIDIAN and lines:
+        if cache in (MERIDIAN, SEEDED) and lines:
             print(*(f"  {name}: {kind}: {line}" for line in lines), sep="\n", flush=True)
-            self.failures.append(f"Meridian in front of {name}: {kind}")
+            self.failures.append(f"{cache} in front of {name}: {kind}")
 
     def add_visits(self, name: str, visits: dict[str | None, dict]) -> None:
         for cache in filter(None, visits):
@@ -107,3 +108,8 @@ class Report:
             self.failures.append(f"Meridian reaches less than {format_share(MIN_SHARE_OF_OPTIMUM)} of the safe optimum")
         self.failures += [f"Meridian spares no more than {peer}" for peer in PEERS
                           if total[MERIDIAN].at_once >= total[peer].at_once]
+        rendered = sum(measure.rendered_pages for measure in self.measures.values())
+        print(f"After a seed and a restart, Chromium shows {rendered} of {total[None].outage_requests} pages "
+              "with their styles.", flush=True)
+        if min(rendered, total[SEEDED].outage_pages) < MIN_SEEDED_PAGES:
+            self.failures.append(f"fewer than {MIN_SEEDED_PAGES} pages survive an outage after a seed")

@@ -1,14 +1,16 @@
 //! Cases. Most clients of a case differ only in who they are, so that they meet in one cache entry.
 //! The others are strangers, with their own URL, credentials and headers.
 
-use crate::privacy::case::{Case, Step};
+use crate::privacy::case::{Case, Seeding, Step};
 use crate::privacy::effective::compute_effective;
 use crate::privacy::generate::clients::{
     add_cookie, add_forgeries, add_identity, add_options, generate_client,
 };
 use crate::privacy::generate::dice::Dice;
 use crate::privacy::generate::mix::{Mix, generate_mix};
-use crate::privacy::generate::pages::{change_page, generate_outage, generate_page};
+use crate::privacy::generate::pages::{
+    DECLARATIONS, change_page, generate_closure, generate_outage, generate_page,
+};
 use crate::privacy::generate::sites::has_site_login;
 use crate::privacy::generate::urls::{generate_path, generate_target};
 use crate::privacy::page::{Kind, Login, Page, Protection, Refusal};
@@ -77,6 +79,30 @@ impl Audience<'_> {
             requests: (0..count).map(|_| self.generate_request(dice, &page)).collect(),
             held_part: dice.maybe(self.mix.held_share, &[HeldPart::Head, HeldPart::LastByte]),
         }
+    }
+
+    /// Clients visit a seeded page, also in an outage. Then the page may be closed or become private,
+    /// and they return.
+    fn generate_seeding(&self, dice: &mut Dice, old: Page) -> Seeding {
+        let page = Page {
+            version: old.version + 1,
+            personal: dice.maybe(0.7, &DECLARATIONS),
+            closure: dice.chance(0.15).then(|| generate_closure(dice)),
+            outage: None,
+            ..old
+        };
+        let changes = [
+            page,
+            Page { closure: Some(generate_closure(dice)), ..page },
+            Page { personal: Some(Protection::Private), ..page },
+        ];
+        let mut steps = Vec::new();
+        for state in [page, dice.pick(&changes)] {
+            let failing = Page { outage: Some(generate_outage(dice)), ..state };
+            steps.extend([state, state, failing, failing].map(|it| self.generate_step(dice, it)));
+        }
+        let url = format!("http://{}{}", self.regular.host, self.regular.target);
+        Seeding { url, page, steps }
     }
 
     /// Two rounds in which other clients arrive during the fetch of a personal page that only
@@ -315,6 +341,7 @@ pub(crate) fn generate_case(seed: u64, site: &Site, number: u64) -> Case {
         return Case {
             number,
             steps: generate_turns(crowd_dice, &client, page),
+            seeding: None,
             epilogue: Vec::new(),
         };
     } else if has_logins && !site.has_ttl_rule() && crowd_dice.chance(0.12) {
@@ -340,9 +367,15 @@ pub(crate) fn generate_case(seed: u64, site: &Site, number: u64) -> Case {
         steps = generate_repeated_failure(crowd_dice, site, &audience.name);
         page = steps[0].page;
     }
+    // Only an edge without a control plane takes seeds itself.
+    let may_seed = has_logins && site.function.is_none() && !site.tiers.has_peer();
+    let seed_dice = &mut Dice::new(seed, 5, number);
+    let seeding =
+        (may_seed && seed_dice.chance(0.2)).then(|| audience.generate_seeding(seed_dice, page));
+    let page = seeding.as_ref().and_then(|it| it.steps.last()).map_or(page, |step| step.page);
     let outages = [dice.chance(0.6).then(|| generate_outage(dice)), None];
     let epilogue = outages.map(|outage| audience.generate_step(dice, Page { outage, ..page }));
-    let mut case = Case { number, steps, epilogue: epilogue.into() };
+    let mut case = Case { number, steps, seeding, epilogue: epilogue.into() };
     if site.shielded && site.tiers.has_peer() {
         spread_clients(&mut Dice::new(seed, 2, number), &mut case);
     }

@@ -26,7 +26,7 @@ const CACHE_CONTROLS: [&str; 14] = [
 const VARIED_HEADERS: [&str; 7] =
     ["cookie", "authorization", "x-user", "x-tenant", "x-device", "accept", "accept-language"];
 
-const DECLARATIONS: [Protection; 3] =
+pub(super) const DECLARATIONS: [Protection; 3] =
     [Protection::Private, Protection::NoStore, Protection::SetCookie];
 
 /// Whether the manual lets the origin send a personal page with these directives and no others.
@@ -105,7 +105,7 @@ pub(super) fn generate_page(dice: &mut Dice, site: &Site, mix: &Mix) -> Page {
     page
 }
 
-fn generate_closure(dice: &mut Dice) -> Refusal {
+pub(super) fn generate_closure(dice: &mut Dice) -> Refusal {
     Refusal {
         status: dice.pick(&[401, 401, 403, 403, 451, 302, 303, 404, 410]),
         cache_control: dice.pick(&["", "", "", "no-cache", "no-store", "max-age=3600"]),

@@ -55,7 +55,9 @@ pub(crate) fn check(site: &Site, history: &History, traces: &[Trace], verdict: &
 
 fn describe_personal(site: &Site, history: &History, fetch: &Fetch) -> Option<String> {
     let login = history.pages[fetch.step].login.filter(|_| fetch.answer.content.user.is_some());
-    if fetch.answer.is_private() {
+    if fetch.is_for_outage() && login.is_none() {
+        None
+    } else if fetch.answer.is_private() {
         Some(format!("private {}", fetch.status))
     } else if fetch.answer.sets_cookie && !site.strips_cookies() {
         Some(format!("{} with Set-Cookie", fetch.status))

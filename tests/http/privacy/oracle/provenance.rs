@@ -125,6 +125,10 @@ fn list_faults(
     if fetch.origin == "bucket" {
         return faults;
     }
+    if fetch.is_for_outage() {
+        faults.extend(compare_declared_inputs(own, own, fetch));
+        return faults;
+    }
     for name in ["remote-user", "remote_user", "remote.user"] {
         let user = fetch.headers.get(name);
         if user.is_some() && user != visit.request.headers.read_user("cookie") {

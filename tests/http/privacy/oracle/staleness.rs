@@ -14,7 +14,8 @@ pub(super) fn check(visit: &Visit<'_>, verdict: &mut Verdict) {
     if visit.response.reports("collapsed") || visit.response.reports("cache-api") || accepts_stale {
         return;
     }
-    for source in visit.sources.iter().filter(|source| source.has_page()) {
+    for source in visit.sources.iter().filter(|source| source.has_page() && !source.is_for_outage())
+    {
         // RFC 9111 §3.4: the slices of one `ETag` form one response, with one age.
         let parts = visit.sources.iter().filter(|part| part.has_page() && part.etag == source.etag);
         let mut validations = parts.flat_map(|part| visit.history.list_validations(part));

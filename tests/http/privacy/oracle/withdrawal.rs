@@ -63,10 +63,13 @@ fn is_known_closure(visit: &Visit<'_>, other: &Visit<'_>, fetch: &Fetch) -> bool
 
 fn check_sources(visit: &Visit<'_>, closure: &Fetch, how: &str, verdict: &mut Verdict) {
     let history = visit.history;
+    // seeding.md: only a refusal withdraws the outage copy of a page that was private already.
+    let mut pages = history.pages[closure.step..=visit.exchange.last_step].iter();
+    let is_refused = pages.all(|page| page.closure.is_some());
     let is_older = |source: &&&Fetch| {
         source.has_page()
             && source.index < closure.index
-            && !history.pages[source.step].is_withdrawn()
+            && (!history.pages[source.step].is_withdrawn() || source.is_for_outage() && is_refused)
     };
     // The origin may itself declare the old body current for this client.
     let is_validated = |source: &Fetch| {

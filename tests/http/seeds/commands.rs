@@ -1,0 +1,101 @@
+//! `meridian seed` and `meridian purge history` with a single edge.
+
+use std::io::Write as _;
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use meridian_tests::edge::EdgeProcess;
+use meridian_tests::origin::{ScriptedOrigin, ok, status};
+use meridian_tests::process::{Process, ProcessOutput};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+
+use super::fixtures::{GUEST, NO_STORE, PRIVATE, SETS_COOKIE, send_page, use_disk};
+use crate::buckets::wait_for_disk;
+use crate::last_word::fixtures::{CSS, HTML, MAX_AGE, add_headers};
+use crate::reports::access_log::{in_json, lines};
+
+async fn run_at(edge: &EdgeProcess, arguments: &[&str]) -> ProcessOutput {
+    let output = Process::run(&[arguments, &["--edge", edge.admin()]].concat()).await;
+    assert!(output.status.success(), "{output:?}");
+    output
+}
+
+fn compress_text(text: &str) -> Vec<u8> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    encoder.write_all(text.as_bytes()).unwrap();
+    encoder.finish().unwrap()
+}
+
+#[tokio::test]
+async fn a_crawl_keeps_gzipped_pages_with_their_assets_and_says_what_is_missing() {
+    let origin = ScriptedOrigin::start().await;
+    let edge = EdgeProcess::start(&origin, use_disk).await;
+    let home = "<link rel=stylesheet href=a.css><a href=about></a><a href=account></a>";
+    let headers = [HTML, NO_STORE, SETS_COOKIE, ("content-encoding", "gzip")];
+    origin.script_default(status(404));
+    origin.script("/", add_headers(ok(compress_text(home)), &headers));
+    origin.script("/about", send_page("about", &[PRIVATE]));
+    origin.script("/account", status(302).header("location", "/about"));
+    origin.script("/a.css", add_headers(ok("style"), &[CSS, PRIVATE]));
+    wait_for_disk(&edge).await;
+
+    let output = run_at(&edge, &["seed", "--crawl", "--for-outage", "7d", "--rate", "500"]).await;
+
+    for line in ["2 pages and 1 asset survive an outage for the next 7d", "such as /account"] {
+        assert!(output.stdout.contains(line), "{line}: {output:?}");
+    }
+    drop(origin);
+    let report = run_at(&edge, &["outage", "/about"]).await;
+    assert!(report.stdout.contains("last-resort"), "{report:?}");
+    for (path, body) in [("/", home), ("/about", "about"), ("/a.css", "style")] {
+        assert_eq!(edge.get_with(path, GUEST).await.text(), body);
+    }
+}
+
+#[tokio::test]
+async fn one_edge_takes_lists_and_pushes() {
+    let (origin, folder) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
+    let edge = EdgeProcess::start(&origin, use_disk).await;
+    origin.script_default(send_page("page", &[MAX_AGE]));
+    origin.script("/sitemap.xml", ok("<urlset><url><loc>/mapped</loc></url></urlset>"));
+    let list = folder.path().join("list.txt");
+    std::fs::write(&list, "/listed\n").unwrap();
+
+    run_at(&edge, &["seed", "/named", "--manifest", list.to_str().unwrap()]).await;
+    run_at(&edge, &["seed", "--sitemap", "/sitemap.xml"]).await;
+    run_at(&edge, &["seed", "--push", folder.path().to_str().unwrap()]).await;
+
+    for path in ["/named", "/listed", "/mapped", "/list.txt"] {
+        assert!(edge.get(path).await.is_hit(), "{path}");
+    }
+    assert_eq!(run_at(&edge, &["seed", "--list"]).await.stdout.matches("done").count(), 2);
+}
+
+#[tokio::test]
+async fn the_logs_tell_why_a_client_got_an_old_page() {
+    let origin = ScriptedOrigin::start().await;
+    let mut edge = EdgeProcess::start(&origin, in_json).await;
+    origin.script("/blog/a", send_page("page", &[MAX_AGE, ("age", "500")]));
+    for _ in 0..3 {
+        edge.get("/blog/a").await;
+    }
+    // Commands in the folder of an edge find it. Its record is in the home of its account.
+    let home = edge.home().to_str().unwrap();
+    let variables = [("HOME", home), ("MERIDIAN_DIR", home)];
+    Process::run_with(&variables, &["purge", "--prefix", "/blog/"]).await;
+
+    let history = Process::run_with(&variables, &["purge", "history"]).await;
+    assert!(history.stdout.contains("/blog/"), "{history:?}");
+    let log = edge.process().stderr();
+    assert!(
+        log.lines().any(|line| line.contains("purge applied") && line.contains("/blog/")),
+        "{log}"
+    );
+    let lines = eventually("the access log is written", WAIT_TIMEOUT, async || {
+        Some(lines(&edge)).filter(|lines| lines.len() == 3)
+    })
+    .await;
+    for line in lines {
+        assert!(line["meridian.age"].as_u64() >= Some(500), "{line}");
+    }
+}
