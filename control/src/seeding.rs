@@ -15,12 +15,12 @@ use std::time::Duration;
 
 use meridian_config::control::consistency::DataClass;
 use meridian_config::units::NodeName;
-use meridian_control_node::seed_schedule::{MAX_SEEDS, SeedJob, Worker};
 use meridian_control_node::sys;
 use meridian_control_replication::command::{
     CommandRejection, Condition, RegisterChange, Revision,
 };
 use meridian_control_replication::store::OperationError;
+use meridian_control_steering::seed_schedule::{MAX_SEEDS, SeedJob, Worker};
 use meridian_control_wire::EdgeState;
 use meridian_control_wire::seed::{Digest, SeedOrder, SeedState, SeedView, Timestamp};
 use serde::{Deserialize, Serialize};

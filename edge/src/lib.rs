@@ -6,6 +6,7 @@
 //! - [`run`](mod@run) builds, starts and drains an edge
 //! - [`upkeep`] closes idle connections, checks origins, expires pins, removes purged responses
 //! - [`admin`] metrics, health, `explain`, changes by operators
+//! - [`local_seeds`] the seeds of an edge without a control plane
 //! - [`control_plane`] registration, heartbeats, purges, sites and seed tasks
 //!
 //! An edge takes no part in consensus, and a request passes at most three edges.
@@ -30,9 +31,9 @@ pub use crate::run::run;
 pub use crate::run::site_model::{CachePrediction, SiteModel};
 pub use crate::run::test_bench::{EdgeTotals, TestBench};
 pub use crate::run::{Addresses, BoundEdge, EdgeFuture, bind};
-pub use meridian_edge_proxy::function_call::decode::decode_bytes;
 pub use meridian_edge_proxy::function_runtime::code_store::suggest_bundling;
 pub use meridian_edge_proxy::function_runtime::{code_parts, standalone};
+pub use meridian_edge_proxy::respond::decode::decode_bytes;
 pub use meridian_edge_proxy::site::guest_checks::GuestChecks;
 pub use meridian_edge_proxy::state::keep_alive::KEEP_ALIVE_TIMEOUT;
 pub use meridian_edge_proxy::trials::recording;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_config::edge::Edge as EdgeConfig;
-use meridian_control_node::seed_schedule::{
+use meridian_control_node::tokens::Fingerprint;
+use meridian_control_steering::seed_schedule::{
     MAX_ATTEMPTS, MAX_SEEDS, SeedJob, SeedScheduler, Worker,
 };
-use meridian_control_node::tokens::Fingerprint;
 use meridian_control_wire::seed::{
     SeedOrder, SeedResult, SeedState, SeedTask, SeedView, Timestamp,
 };

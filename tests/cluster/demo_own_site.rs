@@ -90,16 +90,16 @@ fn serve_shop(request: &RawRequest) -> RawScript {
 }
 
 #[tokio::test]
-async fn measures_each_url_and_what_last_resort_saves() {
+async fn measures_each_url_and_what_a_seed_saves() {
     let origin = RawOrigin::start(serve_shop).await;
     let report = read_report(&format_url(&origin), &[]).await;
     let rows = [
         ("/", [true, true, false], None, 1),
-        ("/fresh", [true, false, true], Some("last_resort"), 2),
-        ("/bare", [false, false, true], Some("last_resort"), 2),
-        ("/css/b.css", [false, false, true], Some("last_resort"), 2),
-        ("/private", [false; 3], None, 2),
-        ("/cookie", [false; 3], Some("strip_cookie"), 2),
+        ("/fresh", [true, false, true], Some("seed"), 2),
+        ("/bare", [false, false, true], Some("seed"), 2),
+        ("/css/b.css", [false, false, true], Some("seed"), 2),
+        ("/private", [false, false, true], Some("seed"), 2),
+        ("/cookie", [false, false, true], Some("seed"), 2),
         ("/missing", [false; 3], None, 1),
     ];
     for (url, answered, fix, requests) in rows {
@@ -123,7 +123,7 @@ async fn measures_each_url_and_what_last_resort_saves() {
     assert_eq!(find_row(&report, "/")["lost_assets"], json!(["/css/b.css"]));
 
     let (ended, page) = run_demo(&format_url(&origin), &["--after", "1s"]).await;
-    for text in ["1 of 5 pages still load", "saves 2 of 4 failing URLs", "/css/b.css"] {
+    for text in ["1 of 5 pages still load", "saves 4 of 4 failing URLs", "/css/b.css"] {
         assert!(ended.stdout.contains(text) && page.contains(text), "{text}: {ended:?}");
     }
     assert!(
@@ -312,7 +312,7 @@ async fn verifies_an_https_site() {
     let report =
         read_report(&url, &["--origin-ca", authority.origin_tls().roots.to_str().unwrap()]).await;
     assert_eq!(find_row(&report, "/")["reason"], "stale");
-    assert_eq!(find_row(&report, "/bare")["fix"], "last_resort");
+    assert_eq!(find_row(&report, "/bare")["fix"], "seed");
 }
 
 #[tokio::test]

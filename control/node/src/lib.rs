@@ -10,7 +10,6 @@
 //! - [`metrics`], [`metrics_format`] `/metrics`; [`trace_context`] the trace of a request
 //! - [`tasks`] background tasks; [`boxed`] boxed futures; [`backoff`] delays between retries
 //! - [`capacity`] what the memory has room for; [`reached_limits`] limits that refuse requests
-//! - [`seed_schedule`] which edge fetches which URLs, at a leader or a single edge
 //! - [`replica_names`] replicas by name in log lines
 //! - [`error`] why a replica or front door cannot start
 
@@ -30,7 +29,6 @@ pub mod reached_limits;
 pub mod reload;
 pub mod replica_names;
 pub mod response;
-pub mod seed_schedule;
 pub mod server_tls;
 pub mod stream;
 pub mod sys;

@@ -6,11 +6,11 @@ use meridian_config::control::consistency::DataClass;
 use meridian_config::hex;
 use meridian_config::shared::Scope;
 use meridian_control_node::response::{ApiResponse, json};
-use meridian_control_node::seed_schedule::MAX_ATTEMPTS;
 use meridian_control_node::sys;
 use meridian_control_replication::command::{CommandRejection, Condition, Revision};
 use meridian_control_replication::store::OperationError;
 use meridian_control_steering::api_error::ApiError;
+use meridian_control_steering::seed_schedule::MAX_ATTEMPTS;
 use meridian_control_wire::problem::{ErrorCode, RuleViolation};
 use meridian_control_wire::seed::{
     SeedOrder, SeedReport, SeedState, SeedView, SeedWork, Seeds, TOTAL, Timestamp,

@@ -16,7 +16,7 @@
 
 pub mod body;
 pub mod body_copy;
-mod cache_object;
+pub mod cache_object;
 pub mod commit;
 pub mod compressor;
 pub mod deltas;
@@ -34,7 +34,7 @@ pub mod key_history;
 pub(crate) mod lower_tier;
 pub mod memory;
 pub mod not_stored;
-pub mod outage_copies;
+mod outage_copies;
 mod pins;
 mod quota;
 #[cfg(test)]
@@ -63,13 +63,13 @@ use meridian_edge_semantics::time::Now;
 
 use crate::purge::epochs::{Epochs, PurgeState};
 use crate::store::body::StoredBody;
+use crate::store::cache_object::split_outage_copy;
 pub use crate::store::cache_object::{CacheObject, MAX_LAST_RESORT_SIZE};
 use crate::store::encodings::EncodedBodies;
 use crate::store::eviction_queue::EvictionClass;
 use crate::store::key::CacheKey;
 use crate::store::key_history::KeyHistory;
 use crate::store::lower_tier::{CopyState, LowerTier};
-use crate::store::outage_copies::split_outage_copy;
 use crate::store::pins::Pins;
 use crate::store::quota::Quotas;
 use crate::store::table::{Table, TableEvent, TableUpdate, TableValue};

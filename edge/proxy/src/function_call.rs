@@ -19,7 +19,6 @@
 mod bodies;
 mod body_headers;
 mod cache_api;
-pub mod decode;
 mod headers;
 mod invocation;
 mod response;

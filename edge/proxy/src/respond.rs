@@ -4,6 +4,7 @@
 //! 304, a range, the head, or all of it.
 
 pub(crate) mod control_lag_policy;
+pub mod decode;
 mod error_page;
 pub mod from_store;
 pub(crate) mod gzip;

@@ -128,8 +128,12 @@ impl Cdn {
         gate.open();
     }
 
+    pub(crate) fn list_edges(&self) -> impl Iterator<Item = &EdgeProcess> {
+        [&self.edge].into_iter().chain(&self.shield)
+    }
+
     async fn wait_for_fetches(&self) {
-        for edge in [&self.edge].into_iter().chain(&self.shield) {
+        for edge in self.list_edges() {
             eventually("no fetch is running", WAIT_TIMEOUT, async || {
                 (edge.metric("edge_fetches").await == 0.0).then_some(())
             })

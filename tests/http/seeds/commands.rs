@@ -4,6 +4,7 @@ use std::io::Write as _;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use meridian_config::units::ByteSize;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::{Process, ProcessOutput};
@@ -41,15 +42,33 @@ async fn a_crawl_keeps_gzipped_pages_with_their_assets_and_says_what_is_missing(
 
     let output = run_at(&edge, &["seed", "--crawl", "--for-outage", "7d", "--rate", "500"]).await;
 
-    for line in ["2 pages and 1 asset survive an outage for the next 7d", "such as /account"] {
-        assert!(output.stdout.contains(line), "{line}: {output:?}");
-    }
+    let summary = "2 pages and 1 asset survive an outage for the next 7d";
+    assert!(output.stdout.contains(summary), "{output:?}");
+    assert!(output.stderr.contains("may lead to a login: 1, such as /account"), "{output:?}");
     drop(origin);
-    let report = run_at(&edge, &["outage", "/about"]).await;
-    assert!(report.stdout.contains("last-resort"), "{report:?}");
+    let report = run_at(&edge, &["outage", "--url", "/about"]).await;
+    assert!(report.stdout.contains("1 of 1 page"), "{report:?}");
     for (path, body) in [("/", home), ("/about", "about"), ("/a.css", "style")] {
         assert_eq!(edge.get_with(path, GUEST).await.text(), body);
     }
+}
+
+#[tokio::test]
+async fn copies_that_do_not_fit_fail_the_command_and_name_the_key() {
+    let origin = ScriptedOrigin::start().await;
+    let edge = EdgeProcess::start(&origin, |edge| {
+        (edge.cache.capacity, edge.cache.max_body) = (ByteSize::mib(2), ByteSize::kib(256));
+    })
+    .await;
+    origin.script_default(send_page(&"x".repeat(200_000), &[PRIVATE]));
+    let paths = Vec::from_iter((0..20).map(|number| format!("/{number}")));
+    let mut arguments = vec!["seed", "--for-outage", "1d", "--edge", edge.admin()];
+    arguments.extend(paths.iter().map(String::as_str));
+
+    let output = Process::run(&arguments).await;
+
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(output.stdout.contains("raise cache.capacity"), "{output:?}");
 }
 
 #[tokio::test]
@@ -62,7 +81,7 @@ async fn one_edge_takes_lists_and_pushes() {
     std::fs::write(&list, "/listed\n").unwrap();
 
     run_at(&edge, &["seed", "/named", "--manifest", list.to_str().unwrap()]).await;
-    run_at(&edge, &["seed", "--sitemap", "/sitemap.xml"]).await;
+    run_at(&edge, &["seed", "--sitemap", &format!("{}/sitemap.xml", origin.url())]).await;
     run_at(&edge, &["seed", "--push", folder.path().to_str().unwrap()]).await;
 
     for path in ["/named", "/listed", "/mapped", "/list.txt"] {

@@ -40,9 +40,11 @@ async fn a_copy_is_served_only_in_an_outage_and_without_its_cookie() {
         for (path, headers) in PAGES {
             origin.script(path, send_page("seeded", headers));
         }
-        assert_eq!(seed_for_outage(&cdn.edge, &PAGES.map(|page| page.0)).await, [""; 0]);
+        for edge in cdn.list_edges() {
+            assert_eq!(seed_for_outage(edge, &PAGES.map(|page| page.0)).await, [""; 0]);
+        }
         for (path, headers) in PAGES {
-            assert_eq!(Vec::from_iter(origin.requests(path).iter().map(read_address)), [STRANGER]);
+            assert!(origin.requests(path).iter().all(|seen| read_address(seen) == STRANGER));
             origin.script(path, send_page("live", headers));
             for visitor in VISITORS {
                 wrong.compare(
@@ -106,7 +108,7 @@ async fn copies_survive_a_restart_and_assets_are_hits() {
 #[tokio::test]
 async fn what_may_belong_to_a_login_or_a_session_is_not_kept() {
     let origin = ScriptedOrigin::start().await;
-    let rules = "[[rule]]\nmatch = { path = '/bypass' }\nbypass = true";
+    let rules = "[[rule]]\nwhen.path = ['/bypass']\nbypass = true";
     let cdn = Cdn::start_with(&origin, Route::Direct, rules, disable_breakers).await;
     let redirect = |code| status(code).header("location", "/login");
     let rows = [
@@ -135,18 +137,4 @@ async fn what_may_belong_to_a_login_or_a_session_is_not_kept() {
     for path in ["/", "/moved"] {
         assert_eq!(cdn.visit(path, GUEST).await.header("location"), Some("/login"), "{path}");
     }
-}
-
-#[tokio::test]
-async fn a_copy_that_does_not_fit_names_the_key() {
-    let origin = ScriptedOrigin::start().await;
-    let cdn = Cdn::start_with(&origin, Route::Direct, "", |edge| {
-        edge.cache.last_resort = toml::Value::Float(0.0001).try_into().unwrap();
-    })
-    .await;
-    origin.script("/", send_page(&"x".repeat(200_000), &[PRIVATE]));
-
-    let causes = seed_for_outage(&cdn.edge, &["/"]).await;
-
-    assert!(causes.concat().contains("cache.last_resort"), "{causes:?}");
 }

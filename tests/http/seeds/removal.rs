@@ -18,7 +18,7 @@ use crate::last_word::fixtures::{Header, STRANGER, read_address};
 enum Event {
     Visit(&'static [Header]),
     /// The origin still sends the seeded page to the stranger.
-    VisitOfBlockedGuest,
+    BlockedVisit(&'static [Header]),
     Request(&'static str),
     Purge,
     Seed,
@@ -28,7 +28,7 @@ enum Event {
 type Row = (&'static str, &'static [Header], Script, Event, Option<&'static str>);
 
 fn list_rows() -> Vec<Row> {
-    use Event::{Purge, Request, Seed, Visit, VisitOfBlockedGuest};
+    use Event::{BlockedVisit, Purge, Request, Seed, Visit};
     let login = || status(302).header("location", "/login");
     let kept = Some("seeded");
     vec![
@@ -38,8 +38,8 @@ fn list_rows() -> Vec<Row> {
         ("/has-password", &[], send_page("form", &[PRIVATE]), Visit(GUEST), None),
         ("/still-private", &[PRIVATE], send_page("new", &[NO_STORE]), Visit(GUEST), kept),
         ("/private-for-user", &[], send_page("own", &[PRIVATE]), Visit(USER), kept),
-        ("/user-refused", &[PRIVATE], status(403), Visit(USER), kept),
-        ("/bot-refused", &[PRIVATE], status(403), VisitOfBlockedGuest, kept),
+        ("/user-refused", &[PRIVATE], status(403), BlockedVisit(USER), kept),
+        ("/bot-refused", &[PRIVATE], status(403), BlockedVisit(GUEST), kept),
         ("/posted", &[PRIVATE], login(), Request("POST"), kept),
         ("/deleted", &[PRIVATE], status(204), Request("DELETE"), None),
         ("/purged", &[PRIVATE], status(500), Purge, None),
@@ -53,12 +53,12 @@ async fn play_event(origin: &ScriptedOrigin, edge: &EdgeProcess, row: Row) {
     origin.script(path, new.clone());
     match event {
         Event::Visit(visitor) => drop(edge.get_with(path, visitor).await),
-        Event::VisitOfBlockedGuest => {
+        Event::BlockedVisit(visitor) => {
             origin.script_fn(path, move |seen| match read_address(seen) {
                 STRANGER => send_page("again", headers),
                 _ => new.clone(),
             });
-            edge.get_with(path, GUEST).await;
+            edge.get_with(path, visitor).await;
         }
         Event::Request(method) => {
             let url = format!("{}{path}", edge.url());

@@ -261,3 +261,12 @@ impl CacheObject {
         self.encodings().is_some_and(|encodings| Arc::ptr_eq(encodings.bodies(), bodies))
     }
 }
+
+/// The variants that a request can select, and the outage copy.
+#[inline]
+pub fn split_outage_copy(variants: &[CacheObject]) -> (&[CacheObject], Option<&CacheObject>) {
+    match variants {
+        [others @ .., last] if last.head().is_outage_copy() => (others, Some(last)),
+        all => (all, None),
+    }
+}

@@ -4,17 +4,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use meridian_edge_semantics::time::Now;
 
+use crate::store::cache_object::split_outage_copy;
 use crate::store::table::TableUpdate;
 use crate::store::{CacheObject, Store, VariantSet};
-
-/// The variants that a request can select, and the outage copy.
-#[inline]
-pub fn split_outage_copy(variants: &[CacheObject]) -> (&[CacheObject], Option<&CacheObject>) {
-    match variants {
-        [others @ .., last] if last.head().is_outage_copy() => (others, Some(last)),
-        all => (all, None),
-    }
-}
 
 impl Store {
     /// Whether any URL has had an outage copy in memory.

@@ -3,10 +3,10 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::store::cache_object::SMALL_WEIGHT;
+use crate::store::cache_object::split_outage_copy;
 use crate::store::key::CacheKey;
 use crate::store::key_history::RemovalCause;
 use crate::store::lower_tier::CopyState;
-use crate::store::outage_copies::split_outage_copy;
 use crate::store::table::{TableEvent, TableUpdate, TableValue};
 use crate::store::{CacheObject, Store, VariantSet};
 

@@ -19,8 +19,8 @@ use meridian_edge_http::client_body::{ClientBody, ClientGone};
 use parking_lot::Mutex;
 
 use crate::downstream::body::Body;
-use crate::function_call::decode::decode_stream;
 use crate::function_call::tee::Tee;
+use crate::respond::decode::decode_stream;
 
 /// The ID of the client's body, if there is one.
 pub(super) const CLIENT_BODY_ID: u32 = 0;

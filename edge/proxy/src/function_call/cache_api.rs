@@ -33,13 +33,13 @@ use meridian_edge_site::visitor::Visitor;
 use crate::downstream::body::Body;
 use crate::downstream::request_state::Recipient;
 use crate::fetch::storing::{build_entry, prepare_head};
-use crate::function_call::decode::decode_bytes;
 use crate::function_call::headers::hash_parts;
 use crate::function_runtime::cache_entry::{
     explain_rejection, filter_entry_headers, remove_encodings,
 };
 use crate::function_runtime::cache_sources::CacheSources;
 use crate::respond;
+use crate::respond::decode::decode_bytes;
 use crate::site::Site;
 use crate::site::sources::{UrlRules, report_vary};
 use crate::site::verdict::SiteRequest;

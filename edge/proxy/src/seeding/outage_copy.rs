@@ -18,8 +18,8 @@ use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_cache::purge::epochs::{PurgeMark, PurgeState};
 use meridian_edge_cache::purge::tags::hash_labels;
 use meridian_edge_cache::store::body::StoredBody;
+use meridian_edge_cache::store::cache_object::split_outage_copy;
 use meridian_edge_cache::store::key::CacheKey;
-use meridian_edge_cache::store::outage_copies::split_outage_copy;
 use meridian_edge_cache::store::{CacheObject, MAX_LAST_RESORT_SIZE};
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::last_resort::is_redirect;
@@ -36,7 +36,7 @@ use crate::fetch::request_head::Purpose;
 use crate::fetch::send_options::SendOptions;
 use crate::fetch::storing::{build_entry, prepare_head};
 use crate::fetch::stranger::{build_stranger_context, record_response};
-use crate::function_call::decode::decode_bytes;
+use crate::respond::decode::decode_bytes;
 use crate::seeding::browser_variants::ACCEPT_PAGE;
 use crate::seeding::prefetch::{
     FETCH_TIMEOUT, Prefetched, Prefetcher, hash_body, permanent_failure, transient_failure,

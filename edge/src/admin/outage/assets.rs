@@ -8,7 +8,7 @@ use meridian_control_node::sys;
 use meridian_edge_cache::store::header_lines::HeaderFormat as _;
 use meridian_edge_cache::store::key::find_host;
 use meridian_edge_cache::store::{CacheObject, MAX_LAST_RESORT_SIZE};
-use meridian_edge_proxy::function_call::decode::decode_bytes;
+use meridian_edge_proxy::respond::decode::decode_bytes;
 use meridian_edge_proxy::site::Site;
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_site::origin_links::is_origin_host;

@@ -9,11 +9,11 @@ use meridian_config::site_rule::{ResponseKind, SiteRule};
 use meridian_control_wire::outage::{Fix, FixDetail, Reason, Sharing, Verdict};
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::cache_object::split_outage_copy;
 use meridian_edge_cache::store::header_lines::HeaderFormat as _;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::key_history::RemovalCause;
 use meridian_edge_cache::store::not_stored::NotStoredEntry;
-use meridian_edge_cache::store::outage_copies::split_outage_copy;
 use meridian_edge_proxy::site::fallback_check::{
     follows_last_resort_rules, remove_cookies, select_fallback,
 };

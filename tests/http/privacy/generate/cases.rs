@@ -88,6 +88,8 @@ impl Audience<'_> {
             version: old.version + 1,
             personal: dice.maybe(0.7, &DECLARATIONS),
             closure: dice.chance(0.15).then(|| generate_closure(dice)),
+            // A seed tries again after a failure.
+            guest_error: old.guest_error.filter(|error| error.status < 500),
             outage: None,
             ..old
         };
@@ -368,7 +370,9 @@ pub(crate) fn generate_case(seed: u64, site: &Site, number: u64) -> Case {
         page = steps[0].page;
     }
     // Only an edge without a control plane takes seeds itself.
-    let may_seed = has_logins && site.function.is_none() && !site.tiers.has_peer();
+    let has_working_origin = !["down", "failing"].contains(&site.origin);
+    let may_seed =
+        has_logins && has_working_origin && site.function.is_none() && !site.tiers.has_peer();
     let seed_dice = &mut Dice::new(seed, 5, number);
     let seeding =
         (may_seed && seed_dice.chance(0.2)).then(|| audience.generate_seeding(seed_dice, page));

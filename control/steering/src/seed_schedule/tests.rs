@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use meridian_config::units::NodeName;
+use meridian_control_node::tokens::Fingerprint;
 use meridian_control_wire::seed::{
     Digest, SeedOrder, SeedOutcome, SeedResult, SeedState, SeedTask, SeedUrl, Timestamp,
 };
 use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
 
 use super::{MAX_BACKOFF, SeedJob, SeedScheduler, Worker};
-use crate::tokens::Fingerprint;
 
 const TRIES: u32 = 3;
 

@@ -20,13 +20,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use meridian_config::units::{NodeName, Region};
+use meridian_control_node::backoff::Backoff;
+use meridian_control_node::tokens::Fingerprint;
 use meridian_control_wire::seed::{
     Digest, MAX_TASKS, SeedFailure, SeedOrder, SeedOutcome, SeedProgress, SeedResult, SeedState,
     SeedTask, SeedView, Timestamp,
 };
-
-use crate::backoff::Backoff;
-use crate::tokens::Fingerprint;
 
 /// Seeds that are remembered. Beyond that, the oldest finished ones are removed.
 pub const MAX_SEEDS: usize = 100;

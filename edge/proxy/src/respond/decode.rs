@@ -1,4 +1,4 @@
-//! Decodes a body for a function: removes the content codings that the origin or this edge applied.
+//! Decodes a body: removes the content codings that the origin or this edge applied.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub fn decode_bytes(body: &Bytes, headers: &HeaderMap, max_len: usize) -> Result
 }
 
 /// Wraps `body` in decoders for the codings in these `Content-Encoding` lines.
-pub(super) fn decode_stream<'a>(
+pub(crate) fn decode_stream<'a>(
     mut body: BodyStream,
     lines: impl IntoIterator<Item = &'a HeaderValue>,
 ) -> Result<BodyStream, String> {
