@@ -70,3 +70,39 @@ async fn the_holder_of_sockets_dies_of_no_signal() {
     hold.signal(Signal::TERM);
     assert_eq!(hold.wait().await.status.code(), Some(0));
 }
+
+/// Editors send SIGHUP to the shell, which passes it on while the terminal is still open.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_terminal_that_closes_after_its_sighup_ends_the_process() {
+    use std::io::Write as _;
+    use std::process::{Command, Stdio};
+
+    let home = tempfile::tempdir().unwrap();
+    let read = |name: &str| std::fs::read_to_string(home.path().join(name)).unwrap_or_default();
+    let mut terminal = Command::new("script")
+        .args([
+            "-qc",
+            "set -m; \"$PROGRAM\" hold socket 2>log & echo $! >pid; read line",
+            "/dev/null",
+        ])
+        .env("PROGRAM", meridian_tests::binary::meridian_binary())
+        .env("SHELL", "/bin/sh")
+        .current_dir(&home)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .spawn()
+        .unwrap();
+    let pid: u32 = eventually("it runs", WAIT_TIMEOUT, async || {
+        read("pid").trim().parse().ok().filter(|_| home.path().join("socket").exists())
+    })
+    .await;
+    send_signal(pid, Signal::HUP);
+    let is_ignored = async || read("log").contains("SIGHUP ignored").then_some(());
+    eventually("it has seen the signal", WAIT_TIMEOUT, is_ignored).await;
+
+    terminal.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
+    terminal.wait().unwrap();
+
+    meridian_tests::process::wait_for_exits(&[pid]).await;
+}

@@ -6,12 +6,19 @@
 //! - A file that reaches its size limit is a failed write, like one on a full disk.
 
 use std::fs::File;
+use std::time::Duration;
 
 use meridian_control_node::sys::platform;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::time::sleep;
 
 use crate::error::CommandError;
+
+/// A shell passes SIGHUP on before it exits, and only its exit closes the terminal. So the terminal is
+/// checked this often after the signal.
+const TERMINAL_CHECKS: u32 = 300;
+const TERMINAL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Installs handlers that do nothing and stay for good. A node adds its own later.
 /// `may_use_terminal` is false for a process that ends with its parent anyway.
@@ -35,6 +42,7 @@ pub(crate) struct Signals {
     hang_up: Signal,
     /// Whether closing the terminal stops the process; false under `nohup` and for daemons.
     needs_terminal: bool,
+    terminal_checks_left: u32,
     /// Called for a SIGHUP that does not stop the process.
     on_hang_up: Box<dyn Fn() + Send + Sync>,
 }
@@ -52,6 +60,7 @@ impl Signals {
             terminate: listen(SignalKind::terminate())?,
             hang_up: listen(SignalKind::hangup())?,
             needs_terminal,
+            terminal_checks_left: 0,
             on_hang_up: Box::new(on_hang_up),
         })
     }
@@ -59,15 +68,22 @@ impl Signals {
     /// The name of the next signal that stops the process. Cancel-safe.
     pub(crate) async fn recv(&mut self) -> &'static str {
         loop {
-            tokio::select! {
+            let is_signal = tokio::select! {
                 _ = self.interrupt.recv() => return "SIGINT",
                 _ = self.terminate.recv() => return "SIGTERM",
-                _ = self.hang_up.recv() => {}
-            }
+                _ = self.hang_up.recv() => true,
+                () = sleep(TERMINAL_CHECK_INTERVAL), if self.terminal_checks_left > 0 => false,
+            };
             if self.needs_terminal && !has_terminal() {
+                self.terminal_checks_left = 0;
                 return "SIGHUP";
             }
-            (self.on_hang_up)();
+            if is_signal {
+                self.terminal_checks_left = if self.needs_terminal { TERMINAL_CHECKS } else { 0 };
+                (self.on_hang_up)();
+            } else {
+                self.terminal_checks_left -= 1;
+            }
         }
     }
 }
