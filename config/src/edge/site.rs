@@ -299,7 +299,7 @@ pub struct Site {
     /// given here for the default `slice_size`.
     /// Range: 1MiB to 1GiB.
     /// Example: `"32MiB"`
-    /// Default: 32 MiB, or one slice if that is larger.
+    /// Default: 32 MiB for an open range of audio or video; other requests get all their missing slices at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slice_run: Option<ByteSize>,
     /// A range that starts more than this far beyond the bytes received so far is fetched

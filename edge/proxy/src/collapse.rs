@@ -128,6 +128,8 @@ struct Shard {
     flights: HashMap<CacheKey, SmallVec<Arc<Flight>, 1>, RandomState>,
     uncacheable: KeyExpiries,
     shareable: KeyExpiries,
+    /// Files whose slices have disagreed.
+    unstable: KeyExpiries,
     /// Remembered failures, in the order of their expiry.
     failed: VecDeque<(Instant, CacheKey, Arc<Flight>)>,
 }
@@ -277,6 +279,15 @@ impl Collapser {
         let shard = self.shard(key);
         let contains = |keys: &KeyExpiries| keys.get(key).is_some_and(|until| now < *until);
         contains(&shard.shareable) && !contains(&shard.uncacheable)
+    }
+
+    /// Remembers that two requests for the slices of `key` have got different versions.
+    pub(crate) fn mark_unstable(&self, key: &CacheKey, now: Instant) {
+        remember_key(&mut self.shard(key).unstable, key, now, Duration::from_hours(24));
+    }
+
+    pub(crate) fn is_unstable(&self, key: &CacheKey, now: Instant) -> bool {
+        self.shard(key).unstable.get(key).is_some_and(|until| now < *until)
     }
 
     /// Resumes collapsing for `key`, after a shareable response.

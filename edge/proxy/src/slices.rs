@@ -48,7 +48,7 @@ use crate::traffic::outcome::Outcome;
 
 /// How many slices are looked up to decide whether a response is a hit.
 const MAX_LOOKUPS: u64 = 256;
-/// How long the cached start of a file waits for the origin to confirm that the rest still exists.
+/// How long a media player waits for the origin to confirm that the rest of a file still exists.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How the head of a response was fetched.
@@ -118,10 +118,8 @@ pub(crate) async fn build_response(
             Err(error) => return Some(serve_error(context, key, &error, reason)),
         },
     };
-    if fetched.is_none()
-        && matches!(first, Some(Slice::Stored(_)))
-        && has_changed(&source, stored, &wanted).await
-    {
+    let is_from_cache = fetched.is_none() && matches!(first, Some(Slice::Stored(_)));
+    if (is_from_cache || source.is_download) && has_changed(&source, stored, &wanted).await {
         return None;
     }
     let is_hit = is_probably_cached && !matches!(first, Some(Slice::Arriving(_)));
@@ -192,12 +190,18 @@ async fn has_changed(source: &SliceSource, stored: &CacheObject, wanted: &[ByteR
     let is_missing =
         |index: &u64| !has_slice(&source.context.core.edge, stored, &key.for_slice(size, *index));
     let missing = wanted.iter().find_map(|range| {
-        let mut slices = list_first_slices(slice::from_ref(range), size).chain([range.last / size]);
-        slices.find(is_missing).map(|index| ByteRange { first: index * size, ..*range })
+        let mut sample = list_first_slices(slice::from_ref(range), size).chain([range.last / size]);
+        let index = if source.is_download {
+            source.find_unsupplied(range.first / size..=range.last / size)?
+        } else {
+            sample.find(is_missing)?
+        };
+        Some(ByteRange { first: (index * size).max(range.first), ..*range })
     });
     let Some(rest) = missing else { return false };
     source.mark_begun(); // only another version is worth giving up the cached slices
-    matches!(timeout(CONFIRM_TIMEOUT, source.get_slice(rest)).await, Ok(Err(SliceError::Changed)))
+    let limit = if source.is_download { source.slice_timeout() } else { CONFIRM_TIMEOUT };
+    matches!(timeout(limit, source.get_slice(rest)).await, Ok(Err(SliceError::Changed)))
 }
 
 fn serve_error(

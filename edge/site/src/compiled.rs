@@ -124,6 +124,8 @@ pub struct RangeRules {
     pub slice_above: u64,
     /// The max bytes of one request for slices.
     pub slice_run: u64,
+    /// `slice_run` was set, so it applies to downloads as well as to media players.
+    pub limits_downloads: bool,
     /// A range that starts more than this many bytes after those received so far gets its own
     /// fetch.
     pub skip: u64,
@@ -148,6 +150,7 @@ impl RangeRules {
                 RangeFill::Whole | RangeFill::Pass => u64::MAX,
             },
             slice_run: site.slice_run.map_or(32 << 20, |size| size.get()),
+            limits_downloads: site.slice_run.is_some(),
             skip: site.range_skip.get(),
             store_short: site.store_short_parts.unwrap_or(is_rfc),
         }
@@ -477,7 +480,7 @@ fn build_security_headers(site: &SiteConfig) -> Box<[Option<Box<[HeaderEdit]>>]>
     }
     let set_if_absent = |(name, value): (&str, &str)| {
         let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
-        Some((name, HeaderAction::SetIfAbsent(HeaderValue::from_str(value).ok()?)))
+        Some((name, HeaderAction::SetIfAbsent(HeaderValue::from_bytes(value.as_bytes()).ok()?)))
     };
     let from_rule = |rule: &SiteRule| {
         let headers = rule.security_headers.as_ref()?.list_headers();

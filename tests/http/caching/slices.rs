@@ -1,6 +1,7 @@
 //! Objects in slices: fetched, collapsed, stored, evicted and purged slice by slice, without mixing
 //! representations.
 
+mod mirrors;
 mod origins;
 mod runs;
 

@@ -15,7 +15,7 @@ use crate::from_cache::{LateLookup, repeat_lookup};
 use crate::miss::{MAX_FETCHES, Miss};
 use crate::range::outcome::RangeOutcome;
 use crate::slices::run_fetch::fetch_head;
-use crate::slices::source::choose_first_window;
+use crate::slices::source::{choose_first_window, needs_one_run};
 use crate::state::request_context::RequestContext;
 use crate::{respond, slices};
 
@@ -61,7 +61,7 @@ pub(crate) async fn serve(
                     LateLookup::Forward(_) | LateLookup::Unsatisfiable => {}
                 }
                 let flight = leader.add_waiter();
-                let first = list_first_slices(context);
+                let first = list_first_slices(context, key);
                 drop(core.tasks.spawn(fetch_head(miss.build_fetch(leader), first)));
                 flight
             }
@@ -79,7 +79,7 @@ pub(crate) async fn serve(
 }
 
 /// The slices that are fetched with the head.
-fn list_first_slices(context: &RequestContext) -> Range<u64> {
+fn list_first_slices(context: &RequestContext, key: &CacheKey) -> Range<u64> {
     let size = context.site.ranges.slice_size;
     let (first, last) = match requested_ranges(&context.client.headers, respond::MAX_RANGES).first()
     {
@@ -88,6 +88,9 @@ fn list_first_slices(context: &RequestContext) -> Range<u64> {
         Some(RangeSpec::Suffix(_)) => (0, 0),
         None => (0, u64::MAX),
     };
+    if needs_one_run(context, key, slices::find_head(context, key).as_ref()) {
+        return first..last.max(first).saturating_add(1);
+    }
     let count = last.saturating_sub(first).min(choose_first_window(context, size) - 1) + 1;
     first..first.saturating_add(count)
 }

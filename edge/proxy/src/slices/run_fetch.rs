@@ -67,7 +67,8 @@ enum RequestForm {
 
 fn format_range(slices: &Range<u64>, size: u64, length: u64) -> HeaderValue {
     let end = slices.end.saturating_mul(size).min(length);
-    let text = format!("bytes={}-{}", slices.start.saturating_mul(size), end.saturating_sub(1));
+    let last = if end == u64::MAX { String::new() } else { end.saturating_sub(1).to_string() };
+    let text = format!("bytes={}-{last}", slices.start.saturating_mul(size));
     HeaderValue::try_from(text).expect("it has only ASCII")
 }
 
@@ -182,6 +183,7 @@ pub(super) async fn fetch_run(fetch: Fetch, task: RunTask, is_for_guest: bool) {
         run.restrict_to_leader();
     }
     fetch.leader.flight.complete(FetchResult::Retry);
+    core.edge.collapse.mark_unstable(&fetch.key, core.mono());
     core.edge.store.remove_partial(&fetch.key, &run.object);
     run.close(Some(&SliceError::Changed));
 }

@@ -3,15 +3,21 @@
 //!
 //! # Invariants
 //! - Every slice has the strong validator, the file length and the variant of the file's head.
+//! - A download gets all its missing slices from one request, since the next one may reach a mirror
+//!   with other validators. Only media players, which seek and retry, get short runs.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use http::HeaderValue;
+use http::header::CONTENT_TYPE;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_cache::purge::epochs::RequiredEpoch;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
+use meridian_edge_cache::store::header_lines::HeaderFormat as _;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::decide::Lookup;
 use meridian_edge_semantics::partial::varies_by_more;
@@ -60,6 +66,8 @@ pub(super) struct SliceSource {
     object: CacheObject,
     pub(super) size: u64,
     required: RequiredEpoch,
+    /// See [`needs_one_run`].
+    pub(super) is_download: bool,
     /// The max number of slices in the next `SliceRun`.
     window: AtomicU64,
     /// The last two `SliceRun`s that the client joined. Holding them makes them pause rather than
@@ -70,6 +78,25 @@ pub(super) struct SliceSource {
     is_disk_slow: AtomicBool,
     has_started_run: AtomicBool,
     run_client: Arc<RunClient>,
+}
+
+/// Whether the client gets all that it lacks of the file `key` from one `SliceRun`. `head` is `None`
+/// before the first response.
+pub(crate) fn needs_one_run(
+    context: &RequestContext,
+    key: &CacheKey,
+    head: Option<&CacheObject>,
+) -> bool {
+    let RequestContext { core, site, client, .. } = context;
+    let is_media = |stored: &CacheObject| {
+        let headers = stored.head().headers.to_map();
+        let kind = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
+        kind.starts_with(b"video/") || kind.starts_with(b"audio/")
+    };
+    let is_open = matches!(requested_ranges(&client.headers, MAX_RANGES)[..], [RangeSpec::From(_)]);
+    let may_be_player = is_open && head.is_none_or(is_media);
+    !site.ranges.limits_downloads && !may_be_player
+        || core.edge.collapse.is_unstable(key, core.mono())
 }
 
 /// The max number of slices of `size` bytes in a client's first `SliceRun`.
@@ -97,6 +124,7 @@ impl SliceSource {
     ) -> Arc<Self> {
         Arc::new(Self {
             window: choose_first_window(&context, size).into(),
+            is_download: needs_one_run(&context, &key, Some(&object)),
             context,
             key,
             object,
@@ -124,14 +152,8 @@ impl SliceSource {
     }
 
     /// Whether the cache and the fetches of other clients supply all these slices.
-    pub(super) fn is_supplied(&self, mut slices: impl Iterator<Item = u64>) -> bool {
-        if self.has_started_run.load(Relaxed) {
-            return false;
-        }
-        let coming: Vec<_> = self.context.core.edge.collapse.runs.update(&self.key, |runs| {
-            runs.iter().filter(|run| self.may_join(run)).map(|run| run.remaining()).collect()
-        });
-        slices.all(|index| coming.iter().any(|run| run.contains(&index)) || self.has_slice(index))
+    pub(super) fn is_supplied(&self, slices: impl Iterator<Item = u64>) -> bool {
+        !self.has_started_run.load(Relaxed) && self.find_unsupplied(slices).is_none()
     }
 
     /// Looks up a slice in memory, without counting an access for eviction.
@@ -191,7 +213,7 @@ impl SliceSource {
         }
         let mut tried = Vec::new();
         for _ in 0..MAX_ATTEMPTS {
-            let own = self.find_purged_run(index).filter(|_| tried.is_empty());
+            let own = self.find_own_run(index).filter(|_| tried.is_empty());
             if own.is_none()
                 && let Some(body) = self.find_cached(&key, index).await
             {
@@ -213,14 +235,15 @@ impl SliceSource {
         Err(SliceError::Failed(Arc::new(FetchError::ProxyInternalError)))
     }
 
-    /// A `SliceRun` that this client joined and that predates a purge. The client keeps using it,
-    /// in case the file has changed but its validator has not.
-    fn find_purged_run(&self, index: u64) -> Option<Arc<SliceRun>> {
+    /// A joined `SliceRun` that the client uses even for a cached slice. A download would otherwise
+    /// lose its run. After a purge, the file may have changed although its validator has not.
+    fn find_own_run(&self, index: u64) -> Option<Arc<SliceRun>> {
         let epochs = &self.context.core.edge.epochs;
         let purge = epochs.newest(&self.key.resource(), self.object.mark().tags()).hard;
         let joined = self.joined.lock();
         let mut runs = joined.iter().flatten().map(|(run, _)| run);
-        runs.find(|run| run.flight.stamp() < purge && run.remaining().contains(&index)).cloned()
+        let is_kept = |run: &SliceRun| self.is_download || run.flight.stamp() < purge;
+        runs.find(|run| is_kept(run) && run.remaining().contains(&index)).cloned()
     }
 
     async fn find_cached(&self, key: &CacheKey, index: u64) -> Option<StoredBody> {
@@ -289,13 +312,18 @@ impl SliceSource {
     fn prefetch_run(&self, current: &SliceRun, index: u64, end: u64) {
         let next = current.remaining().end;
         let is_near = index < next && next - index <= self.window.load(Relaxed) / 4;
-        if is_near && next < end && self.context.core.edge.memory.can_reserve(self.size) {
+        if is_near
+            && !self.is_download
+            && next < end
+            && self.context.core.edge.memory.can_reserve(self.size)
+        {
             drop(self.join_run(next, end, &[], |_| ())); // any error recurs when the slice is needed
         }
     }
 
     /// Joins or starts a `SliceRun` that includes slice `index`, and calls `register` before
-    /// another client can. A new one stops before `end`, a cached slice or another `SliceRun`.
+    /// another client can. A new one stops before `end`, and for a media player before a cached slice
+    /// or another `SliceRun`.
     /// `None`: the slice is cached by now.
     fn join_run<T>(
         &self,
@@ -306,27 +334,30 @@ impl SliceSource {
     ) -> Result<Option<T>, SliceError> {
         let Self { context, key, .. } = self;
         let max_run = count_max_run(context, self.size);
+        let last_missing = self
+            .is_download
+            .then(|| (index..end).rfind(|last| !self.has_slice(*last)).unwrap_or(index));
         let mut started = None;
         let registered = context.core.edge.collapse.runs.update(key, |runs| {
             let usable = runs.iter().filter(|run| {
                 tried.len() < MAX_JOINS && !tried.contains(&run.flight.id) && self.may_join(run)
             });
             let usable: Vec<_> = usable.map(|run| (run, run.remaining())).collect();
-            let covering = usable
-                .iter()
-                .filter(|(_, rest)| rest.contains(&index) && index - rest.start <= max_run);
+            let covering = usable.iter().filter(|(_, rest)| {
+                rest.contains(&index)
+                    && index - rest.start <= max_run
+                    && last_missing.is_none_or(|last| last < rest.end)
+            });
             let run = if let Some((run, _)) = covering.max_by_key(|(_, rest)| rest.start) {
                 Arc::clone(run)
             } else {
                 if self.has_slice(index) {
                     return Ok(None);
                 }
-                let window = self.window.load(Relaxed).min(max_run);
-                self.window.store(window * 2, Relaxed);
-                let later =
-                    usable.iter().map(|(_, rest)| rest.start).filter(|start| *start > index);
-                let end = later.fold(end.min(index + window), u64::min);
-                let end = (index + 1..end).find(|next| self.has_slice(*next)).unwrap_or(end);
+                let end = last_missing.map_or_else(
+                    || self.choose_run_end(index..end, usable.iter().map(|(_, rest)| rest.start)),
+                    |last| last + 1,
+                );
                 let leader = self.lead_fetch(index)?;
                 let run = SliceRun::new(
                     self.object.clone(),
@@ -355,6 +386,28 @@ impl SliceSource {
             drop(context.core.tasks.spawn(fetch_run(fetch, task, is_for_guest)));
         }
         registered
+    }
+
+    /// Where a media player's next `SliceRun` for `wanted` ends. `others` are the starts of other runs.
+    fn choose_run_end(&self, wanted: Range<u64>, others: impl Iterator<Item = u64>) -> u64 {
+        let window = self.window.load(Relaxed).min(count_max_run(&self.context, self.size));
+        self.window.store(window * 2, Relaxed);
+        let later = others.filter(|start| *start > wanted.start);
+        let end = later.fold(wanted.end.min(wanted.start + window), u64::min);
+        (wanted.start + 1..end).find(|next| self.has_slice(*next)).unwrap_or(end)
+    }
+
+    /// The first slice of `wanted` that neither the cache nor a running `SliceRun` will supply.
+    pub(super) fn find_unsupplied(&self, mut wanted: impl Iterator<Item = u64>) -> Option<u64> {
+        let coming = self.list_coming();
+        wanted
+            .find(|index| !coming.iter().any(|run| run.contains(index)) && !self.has_slice(*index))
+    }
+
+    fn list_coming(&self) -> Vec<Range<u64>> {
+        self.context.core.edge.collapse.runs.update(&self.key, |runs| {
+            runs.iter().filter(|run| self.may_join(run)).map(|run| run.remaining()).collect()
+        })
     }
 
     fn may_join(&self, run: &SliceRun) -> bool {

@@ -203,7 +203,12 @@ async fn personal_slices_reach_no_other_client() {
 #[tokio::test]
 async fn a_client_leaves_a_run_that_turns_out_to_be_personal() {
     let origin = ScriptedOrigin::start().await;
-    let edge = EdgeProcess::start(&origin, configure).await;
+    // With a limit, the follower joins the leader's run, and begins before that is answered.
+    let edge = EdgeProcess::start(&origin, |edge| {
+        configure(edge);
+        edge.site[0].slice_run = Some(ByteSize::mib(32));
+    })
+    .await;
     for (path, behavior) in [("/a", Behavior::NoTtl), ("/b", Behavior::Adds(("vary", "cookie")))] {
         let case = Case { behavior, visitor: COOKIE, is_personal: true };
         case.cache_part(&origin, &edge, path).await;
