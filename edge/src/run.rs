@@ -329,7 +329,12 @@ fn build_via(name: &str) -> Result<Via, RunError> {
 fn build_body_disk(config: &EdgeConfig) -> BodyDisk {
     let cache = config.disk.as_ref().map(|disk| disk.folder.clone());
     let folder = cache.or_else(|| config.control.as_ref()?.state.clone());
-    BodyDisk::new(folder.unwrap_or_else(env::temp_dir), config.accept.effective_body_disk().get())
+    let keep_free = config.disk.as_ref().map(|disk| disk.keep_free.get());
+    BodyDisk::new(
+        folder.unwrap_or_else(env::temp_dir),
+        config.accept.effective_body_disk().get(),
+        keep_free,
+    )
 }
 
 /// The configured sizes of the memory and disk caches.
@@ -354,15 +359,17 @@ impl BoundEdge {
     }
 
     /// A future that saves the cache before another process replaces this one. Without a working
-    /// disk, it moves to the other edges, and returns from there.
+    /// disk, it moves to the other edges, and returns from there. It also waits until front doors no
+    /// longer rely on their connections, while this process still accepts new ones.
     pub fn prepare_upgrade(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         let edge = Arc::downgrade(&self.edge);
         Box::pin(async move {
-            if let Some(edge) = edge.upgrade()
-                && edge.disk.as_ref().is_none_or(|disk| disk.is_off())
-            {
+            let Some(edge) = edge.upgrade() else { return };
+            let announced = sleep(edge.keep_alive.stop(edge.clock.millis()));
+            if edge.disk.as_ref().is_none_or(|disk| disk.is_off()) {
                 leave(&edge).await;
             }
+            announced.await;
         })
     }
 
@@ -445,7 +452,7 @@ impl BoundEdge {
                 registrar,
                 may_register.clone(),
                 background_stop.clone(),
-                serving,
+                serving.clone(),
             ));
         }
         tasks.spawn(run_maintenance(Arc::clone(&edge), background_stop.clone()));
@@ -458,8 +465,10 @@ impl BoundEdge {
             Arc::clone(&edge),
             self.predecessor,
             may_register.drop_guard(),
+            serving.token(),
             background_stop.clone(),
         ));
+        tasks.spawn(takeover::release_memory(Arc::clone(&edge), stop.clone(), serving));
         let sweeper = Sweeper(edge);
         tasks.spawn(async move { sweeper.run(background_stop).await });
         let outcome = join_tasks(&mut tasks, &stop).await;
@@ -477,11 +486,12 @@ async fn stop_after_handover(
 ) -> Result<(), RunError> {
     let leaving = async {
         signal.cancelled().await;
-        let announced = sleep(edge.keep_alive.stop(edge.clock.millis()));
+        // An upgrade has done both before its handover.
         if !handover::is_replaced() {
+            let announced = sleep(edge.keep_alive.stop(edge.clock.millis()));
             leave(&edge).await;
+            announced.await;
         }
-        announced.await;
     };
     stop.run_until_cancelled(leaving).await;
     signal.cancel(); // a failed task may have stopped the edge

@@ -67,12 +67,13 @@ pub struct Accept {
     pub body_memory: ByteSize,
     /// Disk space for request bodies without a length (see `origin.buffer_uploads`). One body may
     /// use half of it. The files have no name, and are in `disk.folder`, or else in `control.state`
-    /// or the system's temporary directory.
+    /// or the system's temporary directory. They leave `disk.keep_free` and another 32 MiB free.
     /// Range: 0B to 1TiB.
     /// Default: `"1GiB"`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub body_disk: Option<ByteSize>,
-    /// Graceful shutdown: how long requests in flight may take to finish.
+    /// Graceful shutdown: how long requests in flight may take to finish. After an upgrade, they have
+    /// six hours.
     /// Range: 0s to 1h.
     pub drain_timeout: HumanDuration,
     /// Networks or addresses of proxies and load balancers in front of the edge. Their

@@ -132,10 +132,10 @@ pub struct Upstream {
     #[serde(default = "default_retry_buffer")]
     pub retry_buffer: ByteSize,
     /// Whether the edge waits for the end of a request body without a length, and forwards it with
-    /// `Content-Length`. With `true`, a body that does not fit into `accept.body_disk` and
-    /// `accept.body_memory` gets a 413, or a 503 if others have used them up. With `false`, every
-    /// such body is streamed. gRPC, Connect streams, event streams and requests with trailers never wait.
-    /// Default: it waits, and streams a body that does not fit.
+    /// `Content-Length`. A body that does not fit into `accept.body_disk` and `accept.body_memory` gets
+    /// a 413, or a 503 if others have used them up or the disk is full. With `false`, every such body is
+    /// streamed. gRPC, Connect streams, event streams and requests with trailers never wait.
+    /// Default: it waits, except for a GET whose body has not begun.
     /// Example: `true`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub buffer_uploads: Option<bool>,

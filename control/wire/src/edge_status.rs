@@ -27,6 +27,9 @@ pub struct EdgeStatus {
     pub version: String,
     /// Since it started.
     pub uptime_seconds: f64,
+    /// The process that an upgrade has replaced still finishes transfers.
+    #[serde(default)]
+    pub has_old_process: bool,
     /// Whether it accepts clients, as in `/readyz`.
     pub ready: bool,
     /// What is wrong at this edge.

@@ -52,6 +52,9 @@ pub struct FrontStatus {
     /// What its visitors get; absent up to 0.7.0.
     #[serde(default)]
     pub visitors: Option<FrontReport>,
+    /// The process that an upgrade has replaced still finishes transfers.
+    #[serde(default)]
+    pub has_old_process: bool,
 }
 
 impl NodeProblem {

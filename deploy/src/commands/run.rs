@@ -37,7 +37,6 @@ use meridian_control_node::upgrade::{is_restarting, set_restarting};
 use meridian_edge_front as front;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::Notify;
-use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::node::{HoldArgs, ProcessArgs};
@@ -215,6 +214,11 @@ where
         let signals = Signals::new(move || on_sighup.notify_one())?;
         let upgrades = Upgrader::new::<C>(args, reloader.file(), predecessor)?;
         let running = run(Arc::clone(&reloader), stop.clone());
+        let running = async {
+            let outcome = running.await;
+            handover::outlast_predecessor().await;
+            outcome
+        };
         tokio::select! { // the other futures are not needed any more
             biased; // a successor must be notified before this process exits
             never = upgrades.serve(&stop) => match never {},
@@ -305,7 +309,7 @@ async fn drain_deadline(
 ) {
     stop.cancelled().await;
     *stopped_at = Some(Instant::now());
-    sleep(stop_timeout).await;
+    handover::wait_for_drain_end(stop_timeout).await;
 }
 
 /// Starts the drain at the first signal; completes at the second.
@@ -313,6 +317,7 @@ async fn drain_on_signal(mut signals: Signals, stop: &CancellationToken) {
     let first = signals.recv().await;
     tracing::info!(signal = first, "stop signal received; draining");
     set_restarting(false);
+    handover::mark_stopping();
     stop.cancel();
     signals.recv().await;
 }

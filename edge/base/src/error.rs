@@ -71,10 +71,9 @@ pub enum FetchError {
     /// The request body exceeded `accept.body_size` while it was forwarded.
     #[error("the request body is larger than {limit} bytes")]
     RequestTooLarge { limit: u64 },
-    /// With `buffer_uploads`, a body without a length does not fit into `accept.body_disk`:
-    /// never if it `is_too_large`, and otherwise not beside the others.
-    #[error("the request body does not fit into its share of accept.body_disk ({limit} bytes)")]
-    UploadNotBuffered { limit: u64, is_too_large: bool },
+    /// A body without a length cannot be given one.
+    #[error("the request body cannot be buffered: {}", .0.as_str())]
+    UploadNotBuffered(UploadLimit),
     /// The origin wants a proxy to send a file in place of its response.
     #[error("{upstream} sent X-Accel-Redirect, which needs nginx between it and the edge")]
     InternalRedirect { upstream: String },
@@ -90,6 +89,28 @@ pub enum FetchError {
     /// No client was waiting for the response any more.
     #[error("the fetch was cancelled, since no client was waiting")]
     Cancelled,
+}
+
+/// Why an upload finds no room on the disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum UploadLimit {
+    /// It would never fit.
+    Share,
+    /// Other uploads have taken the room.
+    Total,
+    KeepFree,
+    WriteError,
+}
+
+impl UploadLimit {
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Share => "it exceeds half of accept.body_disk",
+            Self::Total => "other uploads use accept.body_disk",
+            Self::KeepFree => "the disk has little more than disk.keep_free left",
+            Self::WriteError => "the disk is full or cannot be written",
+        }
+    }
 }
 
 impl FetchError {
@@ -119,7 +140,7 @@ impl FetchError {
             | Self::HttpProtocolError { .. }
             | Self::InternalRedirect { .. } => "http_protocol_error",
             Self::RequestTooLarge { .. }
-            | Self::UploadNotBuffered { .. }
+            | Self::UploadNotBuffered(_)
             | Self::HttpRequestError { .. } => "http_request_error",
             Self::SharedFailure { .. } => "destination_unavailable",
             Self::ProxyInternalError | Self::Cancelled => "proxy_internal_error",
@@ -158,9 +179,11 @@ impl FetchError {
             | Self::DestinationUnavailable { .. }
             | Self::SiteMismatch { .. }
             | Self::ProxyInternalError
-            | Self::UploadNotBuffered { is_too_large: false, .. }
+            | Self::UploadNotBuffered(
+                UploadLimit::Total | UploadLimit::KeepFree | UploadLimit::WriteError,
+            )
             | Self::Cancelled => StatusCode::SERVICE_UNAVAILABLE,
-            Self::RequestTooLarge { .. } | Self::UploadNotBuffered { is_too_large: true, .. } => {
+            Self::RequestTooLarge { .. } | Self::UploadNotBuffered(UploadLimit::Share) => {
                 StatusCode::PAYLOAD_TOO_LARGE
             }
             Self::HttpRequestError { .. } => StatusCode::BAD_REQUEST,
@@ -198,7 +221,7 @@ impl FetchError {
             | Self::DestinationUnavailable { .. }
             | Self::SiteMismatch { .. }
             | Self::RequestTooLarge { .. }
-            | Self::UploadNotBuffered { .. }
+            | Self::UploadNotBuffered(_)
             | Self::HttpRequestError { .. }
             | Self::SharedFailure { .. }
             | Self::ProxyInternalError
@@ -210,7 +233,9 @@ impl FetchError {
     pub const fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::DestinationUnavailable { retry_after, .. } => Some(*retry_after),
-            Self::UploadNotBuffered { is_too_large: false, .. } => Some(Duration::from_secs(1)),
+            Self::UploadNotBuffered(
+                UploadLimit::Total | UploadLimit::KeepFree | UploadLimit::WriteError,
+            ) => Some(Duration::from_secs(1)),
             Self::SiteMismatch { .. }
             | Self::ConnectionTimeout { .. }
             | Self::ConnectionRefused { .. }
@@ -227,7 +252,7 @@ impl FetchError {
             | Self::BucketRejected { .. }
             | Self::InternalRedirect { .. }
             | Self::RequestTooLarge { .. }
-            | Self::UploadNotBuffered { .. }
+            | Self::UploadNotBuffered(_)
             | Self::HttpRequestError { .. }
             | Self::SharedFailure { .. }
             | Self::ProxyInternalError
@@ -256,7 +281,7 @@ impl FetchError {
             | Self::BucketRejected { upstream, .. }
             | Self::SharedFailure { upstream, .. } => Some(upstream),
             Self::RequestTooLarge { .. }
-            | Self::UploadNotBuffered { .. }
+            | Self::UploadNotBuffered(_)
             | Self::HttpRequestError { .. }
             | Self::ProxyInternalError
             | Self::Cancelled => None,
@@ -290,9 +315,7 @@ impl FetchError {
                 Some("the bucket refused the edge: see its log".to_owned())
             }
             Self::RequestTooLarge { limit } => Some(format!("over accept.body_size ({limit})")),
-            Self::UploadNotBuffered { limit, .. } => {
-                Some(format!("see accept.body_disk ({limit})"))
-            }
+            Self::UploadNotBuffered(limit) => Some(limit.as_str().to_owned()),
             Self::InternalRedirect { .. } => Some("X-Accel-Redirect needs nginx".to_owned()),
             Self::DestinationUnavailable { .. } => Some("its breaker is open".to_owned()),
             Self::SiteMismatch { .. } => Some("it has another version of the site".to_owned()),
@@ -331,7 +354,7 @@ impl FetchError {
             | Self::BucketRejected { .. }
             | Self::InternalRedirect { .. }
             | Self::RequestTooLarge { .. }
-            | Self::UploadNotBuffered { .. }
+            | Self::UploadNotBuffered(_)
             | Self::HttpRequestError { .. }
             | Self::ProxyInternalError
             | Self::Cancelled => None,
@@ -354,7 +377,7 @@ impl FetchError {
         matches!(
             self,
             Self::RequestTooLarge { .. }
-                | Self::UploadNotBuffered { .. }
+                | Self::UploadNotBuffered(_)
                 | Self::HttpRequestError { .. }
         )
     }

@@ -43,11 +43,11 @@ use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use meridian_config::edge::Edge as EdgeConfig;
+use meridian_control_node::sys::handover::wait_for_drain_end;
 use meridian_edge_base::sys::clock::{SharedClock, since_boot};
 use meridian_edge_disk::{DiskState, DiskStats, DiskStore, Record, RecordBody, StoredRecord};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
-use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -229,7 +229,7 @@ fn open_blocking(
 /// Completes when shutdown has waited long enough for the disk, after `stop`.
 pub async fn wait_for_close_timeout(stop: CancellationToken, drain_timeout: Duration) {
     stop.cancelled().await;
-    sleep(drain_timeout + CLOSE_TIMEOUT).await;
+    wait_for_drain_end(drain_timeout + CLOSE_TIMEOUT).await;
     warn!("stopped before all disk writes finished: the disk timed out");
 }
 

@@ -13,6 +13,7 @@ use meridian_control_node::generated_token::name_token_file;
 use meridian_control_node::identity::PLAINTEXT_TOKEN_ERROR;
 use meridian_control_node::reload::{self, ReloadError};
 use meridian_control_node::response::{ApiResponse, json, text, without_body};
+use meridian_control_node::sys::handover::is_predecessor_draining;
 use meridian_control_node::{sys, upgrade};
 use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::node_problem::{FrontStatus, Problems};
@@ -195,5 +196,6 @@ fn build_status(front: &FrontState, site: Option<&Proxy>) -> FrontStatus {
         name: front.config.name.to_string(),
         problems: problems.into_list(),
         visitors: Some(front.build_report()),
+        has_old_process: is_predecessor_draining(),
     }
 }

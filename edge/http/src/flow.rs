@@ -21,7 +21,7 @@ const GAIN: u128 = 4;
 /// Buffers on the way to a slow client take about this much at once, so it shows no speed.
 const MIN_READ_TO_GROW: u64 = 256 << 10;
 
-/// The budget of this process. Nodes with a memory limit set its size.
+/// The budget of this process, which also has the large read buffers of HTTP/1.1. Nodes with a memory limit set its size.
 pub static WINDOW_BUDGET: WindowBudget = WindowBudget::new(64 << 20);
 
 #[derive(Debug)]
@@ -86,6 +86,11 @@ impl Reservation {
             Some(others + self.bytes)
         });
         self.bytes
+    }
+
+    /// Like [`Self::resize`], but never shrinks.
+    pub(crate) fn grow(&mut self, wanted: u32, share: Share) -> u32 {
+        self.resize(wanted.max(self.bytes), share)
     }
 
     /// Ignores the limit: for credit that was already granted.

@@ -30,6 +30,7 @@ mod windows;
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
@@ -108,15 +109,16 @@ struct Permits {
 impl<H: Handler> Server<H> {
     /// Accepts until `stop`. Then each connection closes after its current requests, and those left
     /// after `drain_timeout` are aborted. Two processes cannot share connections, so this starts
-    /// only when the old process has exited.
+    /// only when the old process has ended its own.
     ///
     /// # Errors
     /// If the socket cannot be used.
     pub async fn run(self, socket: UdpSocket, stop: CancellationToken) -> io::Result<()> {
-        if stop.run_until_cancelled(handover::wait_for(Step::OldExited)).await.is_none() {
+        let _offer = SocketOffer::new(&socket)?;
+        if stop.run_until_cancelled(handover::wait_for(Step::OldReleased)).await.is_none() {
             return Ok(());
         }
-        let _offer = SocketOffer::new(&socket)?;
+        let _reading = handover::DatagramGuard::acquire();
         let endpoint = self.build_endpoint(socket)?;
         let max = self.http3.max_handshakes.min(Semaphore::MAX_PERMITS);
         let unvalidated = Arc::new(Semaphore::new(max));
@@ -147,17 +149,18 @@ impl<H: Handler> Server<H> {
         }
         stop.cancelled().await;
         open.lock().values().for_each(|connection| connection.close_gracefully());
-        let drained = timeout(self.listener.handler.limits().drain_timeout, async {
-            loop {
-                tokio::select! {
-                    ended = tasks.join_next() => if ended.is_none() { break },
-                    Some(incoming) = endpoint.accept() => self.reject(incoming, HandshakeOutcome::Refused),
+        let mut end =
+            pin!(handover::wait_for_drain_end(self.listener.handler.limits().drain_timeout));
+        while !tasks.is_empty() {
+            tokio::select! {
+                _ = tasks.join_next() => {}
+                _ = sweeps.tick() => self.listener.sweep(&open),
+                Some(incoming) = endpoint.accept() => self.reject(incoming, HandshakeOutcome::Refused),
+                () = &mut end => {
+                    warn!(connections = tasks.len(), "drain timeout exceeded; HTTP/3 connections cut");
+                    tasks.shutdown().await;
                 }
             }
-        });
-        if drained.await.is_err() {
-            warn!(connections = tasks.len(), "drain timeout exceeded; HTTP/3 connections cut");
-            tasks.shutdown().await;
         }
         endpoint.close(streams::to_varint(Code::H3_NO_ERROR), b"");
         drop(timeout(SHUTDOWN_GRACE, endpoint.wait_idle()).await); // the remaining clients time out

@@ -552,8 +552,8 @@ pub(crate) fn upstream_error(
         _ if matches!(error, FetchError::SiteMismatch { .. }) => {
             "the site is being changed; try again later"
         }
-        _ if matches!(error, FetchError::UploadNotBuffered { .. }) => {
-            "the upload has no Content-Length, and does not fit into accept.body_disk"
+        _ if matches!(error, FetchError::UploadNotBuffered(_)) => {
+            "the upload has no Content-Length, and the edge has no room to buffer it"
         }
         _ if matches!(error, FetchError::InternalRedirect { .. }) => {
             "the origin sent X-Accel-Redirect: keep nginx behind the edge, as its origin"

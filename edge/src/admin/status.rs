@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use http::header::HOST;
 use http::{HeaderMap, Uri};
+use meridian_control_node::sys::handover::is_predecessor_draining;
 use meridian_control_wire::edge_status::{
     BreakerStatus, CacheStatus, ControlStatus, EdgeStatus, OriginError, OriginStatus, PurgeStatus,
     RequestCounts, SiteStatus,
@@ -91,6 +92,7 @@ pub(crate) fn build_status(edge: &Edge, ready: bool) -> EdgeStatus {
         },
         control: edge.ready_after.is_some().then(|| build_control_status(edge)),
         certificate_expires: edge.certificate.expires_at().map(Timestamp::from_unix),
+        has_old_process: is_predecessor_draining(),
         process: process_metrics::status(&edge.runtimes),
     }
 }

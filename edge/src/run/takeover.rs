@@ -15,6 +15,7 @@ use meridian_edge_proxy::state::Edge;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::{error, warn};
 
 use crate::upkeep::try_acquire_disk;
@@ -23,6 +24,8 @@ use crate::upkeep::try_acquire_disk;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Max time that clients wait for the stream to catch up if the sites were restored from disk.
 const RESUMED_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long the last transfers of an old process may use its memory cache.
+const KEEP_MEMORY_FOR: Duration = Duration::from_secs(60);
 
 /// Requests the disk from the process that this one replaces, if there is one. Blocks.
 pub(super) fn request_disk(config: &EdgeConfig) -> Option<Predecessor> {
@@ -78,7 +81,8 @@ async fn wait_for_successor(
 /// Takes over from the previous process, if there is one. Ends with `stop`.
 ///
 /// `registration_delay` is dropped once the edge may register. Registering while the disk arrives
-/// would look like a run without it, which costs the cache.
+/// would look like a run without it, which costs the cache. `serving` keeps the link to the next
+/// process open while the old one may still send changes.
 ///
 /// # Errors
 /// Never.
@@ -86,16 +90,23 @@ pub(super) async fn take_over(
     edge: Arc<Edge>,
     predecessor: Option<Predecessor>,
     registration_delay: DropGuard,
+    serving: TaskTrackerToken,
     stop: CancellationToken,
 ) -> Result<(), RunError> {
     if handover::has_predecessor() {
         // The configuration may name another folder now.
         let predecessor = predecessor.filter(|_| !edge.journal.is_persistent());
         let gets_disk = predecessor.is_some();
+        let unfollow = CancellationToken::new();
+        let outlasting = async {
+            stop.cancelled().await;
+            handover::outlast_predecessor().await;
+            unfollow.cancel();
+        };
         let following = async {
             if let Some(old) = predecessor
                 && let Err(error) =
-                    old.apply_changes(&edge.journal, &edge.store, &edge.clock, &stop).await
+                    old.apply_changes(&edge.journal, &edge.store, &edge.clock, &unfollow).await
             {
                 warn!(%error, "cannot receive the last purges of the old process");
             }
@@ -104,11 +115,28 @@ pub(super) async fn take_over(
             stop.run_until_cancelled(prepare_takeover(&edge, gets_disk, registration_delay)).await;
             handover::advance_to(Step::Accepting); // also on shutdown: listeners wait for this step
         };
-        tokio::join!(following, starting);
+        tokio::join!(following, starting, outlasting);
     } else {
         drop(registration_delay);
     }
     stop.cancelled().await;
+    drop(serving);
+    Ok(())
+}
+
+/// Empties the memory cache if the drain after an upgrade is long: the new process needs the memory.
+///
+/// # Errors
+/// Never.
+pub(super) async fn release_memory(
+    edge: Arc<Edge>,
+    stop: CancellationToken,
+    serving: TaskTracker,
+) -> Result<(), RunError> {
+    stop.cancelled().await;
+    if timeout(KEEP_MEMORY_FOR, serving.wait()).await.is_err() && handover::is_replaced() {
+        edge.store.set_capacity(0);
+    }
     Ok(())
 }
 

@@ -5,17 +5,19 @@
 //! - [`content`] what the new process has from the old one: stored responses, purges, its place in the register
 //! - [`outage`] the disk while the old process still drains
 //! - [`systemd`] which of them a service manager follows
+//! - [`transfers`] downloads, uploads and WebSockets that outlast it
 
 mod clients;
 mod command;
 mod content;
 mod outage;
 mod systemd;
+mod transfers;
 
 use std::path::Path;
 
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::process::{Signal, is_meridian_process, send_signal, wait_for_exits};
+use meridian_tests::process::{Process, Signal, is_meridian_process, send_signal, wait_for_exits};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, poll_blocking};
 
 /// An edge that was replaced, perhaps: its process is not a child of this one then.
@@ -40,17 +42,21 @@ impl Service {
     /// Has a new process take over, and returns the old one, which may still drain.
     async fn begin_upgrade(&mut self) -> u32 {
         let old = std::mem::take(&mut self.pid);
-        send_signal(old, Signal::USR2);
-        // From the log, because it is a child of the old process only until that ends.
-        let new = eventually("there is a new process", WAIT_TIMEOUT, async || {
-            let log = self.edge.process().stderr();
-            let line = log.lines().rfind(|line| line.contains("upgraded; this process drains"))?;
-            line.rsplit_once("process=")?.1.parse::<u32>().ok().filter(|pid| *pid != old)
-        })
-        .await;
-        self.pid = new;
+        self.pid = replace_process(old, self.edge.process()).await;
         old
     }
+}
+
+/// Has a new process take over from `old`, and returns it. All write to the log of `first`.
+async fn replace_process(old: u32, first: &Process) -> u32 {
+    send_signal(old, Signal::USR2);
+    // From the log, because it is a child of the old process only until that ends.
+    eventually("there is a new process", WAIT_TIMEOUT, async || {
+        let log = first.stderr();
+        let line = log.lines().rfind(|line| line.contains("upgraded; this process drains"))?;
+        line.rsplit_once("process=")?.1.parse::<u32>().ok().filter(|pid| *pid != old)
+    })
+    .await
 }
 
 impl Drop for Service {

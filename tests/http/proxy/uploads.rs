@@ -128,17 +128,19 @@ async fn without_disk_space_chunks_get_a_length_while_there_is_memory() {
         edge.accept.body_disk = Some(ByteSize::bytes(0));
     })
     .await;
-    for (count, length) in [(2, Some("8")), (3, None)] {
+    for (count, status) in [(2, 200), (3, 413)] {
         let chunks = "4\r\npart\r\n".repeat(count);
         let request = format!(
             "POST /write HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n{chunks}0\r\n\r\n"
         );
-        raw::exchange(edge.url(), request.as_bytes(), raw::is_complete_response).await;
-        let seen = origin.requests("/write").pop().unwrap();
-        assert_eq!(seen.header("content-length"), length);
-        assert_eq!(seen.body, "part".repeat(count));
+        let reply = raw::exchange(edge.url(), request.as_bytes(), raw::is_complete_response).await;
+        assert_eq!(raw::status(&reply), status);
         reaches(&edge, "edge_request_bodies_bytes", 0.0).await;
     }
+    let [seen] = &origin.requests("/write")[..] else {
+        panic!("the second has reached the origin")
+    };
+    assert_eq!((seen.header("content-length"), &*seen.body), (Some("8"), &b"partpart"[..]));
     assert_eq!(list_reached_limits(edge.admin()).await, ["accept.body_disk"]);
 }
 
@@ -399,15 +401,38 @@ async fn an_upload_with_a_pause_gets_a_length_by_default() {
     assert!(finish_chunked(client, &origin, 10_000).await);
 }
 
+/// Sends an upload that exceeds the memory, which must be refused for this cause and this limit.
+async fn check_refusal(edge: &EdgeProcess, origin: &ScriptedOrigin, cause: &str, limit: &str) {
+    let mut client = start_chunked(edge, 1_500_000).await;
+    client.write_all(b"0\r\n\r\n").await.unwrap();
+    let refusal = answer(client, 0).await;
+    assert!(refusal.starts_with("HTTP/1.1 503") && refusal.contains(cause), "{refusal}");
+    assert_eq!(origin.count("/write"), 0);
+    assert_eq!(list_reached_limits(edge.admin()).await, [limit]);
+}
+
+#[cfg(target_os = "linux")]
 #[tokio::test]
-async fn an_upload_beyond_its_share_of_the_disk_streams_on() {
+async fn an_upload_that_cannot_be_written_is_refused() {
+    use rustix::process::{Pid, Resource, Rlimit, prlimit};
+
     let origin = origin().await;
-    let edge = edge(&origin, |edge| edge.accept.body_disk = Some(ByteSize::mib(2))).await;
-    let client = start_chunked(&edge, 2_000_000).await;
-    reaches(&edge, "edge_upstream_in_flight", 1.0).await;
-    reaches(&edge, FILES, 0.0).await;
-    assert!(!finish_chunked(client, &origin, 2_000_000).await);
-    assert_eq!(list_reached_limits(edge.admin()).await, ["accept.body_disk"]);
+    let mut edge = edge(&origin, |edge| edge.accept.body_memory = ByteSize::kib(512)).await;
+    let pid = Pid::from_raw(edge.process().pid().try_into().unwrap());
+    prlimit(pid, Resource::Fsize, Rlimit { current: Some(500_000), maximum: Some(500_000) })
+        .unwrap();
+    check_refusal(&edge, &origin, "the disk is full", "free disk space for uploads").await;
+}
+
+#[tokio::test]
+async fn an_upload_leaves_the_space_that_the_disk_cache_keeps_free() {
+    let origin = origin().await;
+    let edge = edge(&origin, |edge| {
+        edge.accept.body_memory = ByteSize::kib(512);
+        edge.disk = Some(toml::from_str("folder = 'disk'\nkeep_free = '1TiB'").unwrap());
+    })
+    .await;
+    check_refusal(&edge, &origin, "disk.keep_free", "disk.keep_free").await;
 }
 
 #[tokio::test]
@@ -431,10 +456,9 @@ async fn without_buffer_uploads_every_upload_streams() {
 }
 
 #[tokio::test]
-async fn buffer_uploads_gives_parallel_uploads_a_length_from_disk_and_memory() {
+async fn parallel_uploads_get_a_length_from_disk_and_memory() {
     let origin = origin().await;
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.origin[0].buffer_uploads = Some(true);
         edge.accept.body_disk = Some(ByteSize::mib(2));
     })
     .await;
@@ -445,10 +469,9 @@ async fn buffer_uploads_gives_parallel_uploads_a_length_from_disk_and_memory() {
 }
 
 #[tokio::test]
-async fn buffer_uploads_refuses_what_it_cannot_give_a_length() {
+async fn what_cannot_get_a_length_is_refused() {
     let origin = origin().await;
     let edge = edge(&origin, |edge| {
-        edge.origin[0].buffer_uploads = Some(true);
         edge.accept.body_memory = ByteSize::kib(64);
         edge.accept.body_disk = Some(ByteSize::bytes(0));
     })

@@ -10,9 +10,10 @@
 //!    [`Step::Accepting`].
 //! 4. The old one takes a last request on each open connection ([`ListenerGuard`]). The new one then
 //!    reaches [`Step::OldClosed`].
-//! 5. The old one finishes its requests in flight, and exits. Only now does the new one reach
-//!    [`Step::OldExited`], and may use what two processes cannot share: the datagrams of QUIC
-//!    connections.
+//! 5. Two processes cannot share the datagrams of QUIC. When the old one has no more such connections
+//!    ([`DatagramGuard`]), the new one reaches [`Step::OldReleased`].
+//! 6. The old one finishes its transfers, for up to [`MAX_DRAIN`], and exits: [`Step::OldExited`].
+//!    If the new one is replaced meanwhile, it stays until then, to pass on what the old one sends.
 //!
 //! From the start, the two also have a link for whatever else their role passes on, such as an edge's
 //! disk ([`take_predecessor_link`], [`wait_for_successor_link`]).
@@ -28,13 +29,18 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{LazyLock, OnceLock};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use socket2::{SockRef, Type};
 use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
+
+/// How long a process that was replaced goes on with transfers. The usual timeouts end those that stall.
+pub const MAX_DRAIN: Duration = Duration::from_hours(6);
 
 /// Duplicates of this process's sockets, offered to its successor, in the order in which they were
 /// opened.
@@ -45,6 +51,10 @@ static NEXT_OFFER: AtomicU64 = AtomicU64::new(0);
 static TAKEOVER: OnceLock<Takeover> = OnceLock::new();
 /// Cancelled when another process replaces this one.
 static REPLACED: LazyLock<CancellationToken> = LazyLock::new(CancellationToken::new);
+/// Cancelled when the node as a whole stops.
+static STOPPING: LazyLock<CancellationToken> = LazyLock::new(CancellationToken::new);
+/// Tracks the tasks that read from UDP sockets for QUIC.
+static DATAGRAM_READERS: LazyLock<TaskTracker> = LazyLock::new(TaskTracker::new);
 /// Tracks the tasks that announce this node.
 static ANNOUNCERS: LazyLock<TaskTracker> = LazyLock::new(TaskTracker::new);
 /// Tracks the listeners whose connections may get new requests.
@@ -65,6 +75,8 @@ pub enum Step {
     Accepting,
     /// The old process takes no more requests.
     OldClosed,
+    /// The old process reads no more datagrams.
+    OldReleased,
     /// The old process has exited.
     OldExited,
 }
@@ -73,17 +85,18 @@ pub enum Step {
 #[derive(Debug, Default)]
 struct Takeover {
     sockets: Mutex<Inherited>,
-    steps: [CancellationToken; 5],
+    steps: [CancellationToken; 6],
 }
 
 impl Takeover {
     fn step(&self, step: Step) -> &CancellationToken {
-        let [ready, old_stopped, accepting, old_closed, old_exited] = &self.steps;
+        let [ready, old_stopped, accepting, old_closed, old_released, old_exited] = &self.steps;
         match step {
             Step::Ready => ready,
             Step::OldStopped => old_stopped,
             Step::Accepting => accepting,
             Step::OldClosed => old_closed,
+            Step::OldReleased => old_released,
             Step::OldExited => old_exited,
         }
     }
@@ -274,6 +287,32 @@ pub async fn wait_until_replaced() {
     REPLACED.cancelled().await;
 }
 
+/// Records that the node stops, so that a process that was replaced has no more time than any other.
+pub fn mark_stopping() {
+    STOPPING.cancel();
+}
+
+/// Completes when a drain that starts now must end: `limit` after the node has begun to stop, or
+/// after [`MAX_DRAIN`] if another process continues the node.
+pub async fn wait_for_drain_end(limit: Duration) {
+    if is_replaced() {
+        timeout(MAX_DRAIN, STOPPING.cancelled()).await.ok();
+    }
+    sleep(limit).await;
+}
+
+/// If this process was replaced, completes when its own predecessor has exited, or the node stops.
+pub async fn outlast_predecessor() {
+    if is_replaced() {
+        STOPPING.run_until_cancelled(wait_for(Step::OldExited)).await;
+    }
+}
+
+/// Whether the process that this one has replaced still finishes transfers.
+pub fn is_predecessor_draining() -> bool {
+    !has_reached(Step::OldExited)
+}
+
 /// Awaits `accept`. `None` once this process has to stop or is replaced, even if a connection is
 /// waiting: that one belongs to the new process.
 pub async fn accept_unless_stopped<T>(
@@ -316,6 +355,25 @@ impl ListenerGuard {
     pub fn acquire() -> Self {
         Self { _token: LISTENERS.token() }
     }
+}
+
+/// Held while a task reads the datagrams of QUIC connections.
+#[derive(Debug)]
+pub struct DatagramGuard {
+    _token: TaskTrackerToken,
+}
+
+impl DatagramGuard {
+    pub fn acquire() -> Self {
+        Self { _token: DATAGRAM_READERS.token() }
+    }
+}
+
+/// Completes when neither this process nor an older one reads datagrams.
+pub async fn wait_for_last_datagrams() {
+    wait_for(Step::OldReleased).await;
+    DATAGRAM_READERS.close();
+    DATAGRAM_READERS.wait().await;
 }
 
 /// Completes when this process takes no more requests.

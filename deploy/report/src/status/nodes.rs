@@ -231,13 +231,15 @@ impl NodeStatus {
         self.certificate_expires = status.certificate_expires;
         self.problems = Some(add_version_problem(status.problems, &status.version));
         self.memory = Some(status.memory).filter(|memory| memory.limit_bytes > 0);
-        self.note = status.disk.and_then(|disk| disk_note(&self.name, disk));
+        let of_disk = status.disk.and_then(|disk| disk_note(&self.name, disk));
+        self.note = of_disk.or_else(|| status.has_old_process.then(|| describe_drain(&self.name)));
     }
 
     fn record_front(&mut self, status: FrontStatus) {
         self.name = status.name;
         self.problems = Some(status.problems);
         self.visitors = status.visitors;
+        self.note = status.has_old_process.then(|| describe_drain(&self.name));
     }
 
     fn record_replica(&mut self, status: ReplicaStatus) {
@@ -247,6 +249,12 @@ impl NodeStatus {
         self.problems = Some(add_version_problem(status.problems.clone(), &status.version));
         self.replica = Some(status);
     }
+}
+
+fn describe_drain(node: &str) -> String {
+    format!(
+        "{node} was upgraded, and its old process still finishes downloads, uploads or WebSockets"
+    )
 }
 
 /// Reports a node before 0.7.0. Other nodes do not refuse all of them, as some send the same messages.

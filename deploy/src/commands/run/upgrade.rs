@@ -61,6 +61,8 @@ const MSG_READY: u8 = b'r';
 const MSG_ACCEPT: u8 = b'e';
 /// The old process takes no more requests on its open connections.
 const MSG_CLOSED: u8 = b'c';
+/// The old process reads no more datagrams.
+const MSG_RELEASED: u8 = b'd';
 
 /// Timeout for receiving the sockets, which are sent before the new process starts.
 const SOCKETS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -96,9 +98,9 @@ impl Predecessor {
         take().map_err(|source| CommandError::System { action, source })
     }
 
-    /// Takes over from the old process once this one is ready. Completes when the old process has
-    /// exited.
-    async fn take_over(self) -> io::Result<()> {
+    /// Takes over from the old process once this one is ready. Returns the channel when the old
+    /// process takes no more requests.
+    async fn take_over(self) -> io::Result<UnixStream> {
         let mut channel = UnixStream::from_std(self.0)?;
         handover::wait_for(Step::Ready).await;
         channel.write_all(&[MSG_READY]).await?;
@@ -111,11 +113,17 @@ impl Predecessor {
         );
         let _closed = channel.read_u8().await; // `MSG_CLOSED`, or EOF if it has died
         handover::advance_to(Step::OldClosed);
-        let _end = channel.read_u8().await; // waits for EOF; no further messages follow
-        handover::advance_to(Step::OldExited);
-        tracing::info!("the old process has exited");
-        Ok(())
+        Ok(channel)
     }
+}
+
+/// Follows the drain of the old process, until that has exited.
+async fn watch_predecessor(mut channel: UnixStream) {
+    let _released = channel.read_u8().await; // `MSG_RELEASED`, or EOF
+    handover::advance_to(Step::OldReleased);
+    let _end = channel.read_u8().await; // waits for EOF; no further messages follow
+    handover::advance_to(Step::OldExited);
+    tracing::info!("the old process has exited");
 }
 
 /// Waits for the signal or the request that starts an upgrade.
@@ -153,12 +161,17 @@ impl Upgrader {
 
     /// Takes over from the predecessor, if there is one, and then serves upgrade requests.
     pub(super) async fn serve(mut self, stop: &CancellationToken) -> ! {
-        if let Some(predecessor) = self.predecessor.take()
-            && let Err(error) = predecessor.take_over().await
-        {
-            tracing::error!(%error, "the old process did not hand over; exiting");
-            process::exit(1);
+        let Some(predecessor) = self.predecessor.take() else { self.serve_requests(stop).await };
+        match predecessor.take_over().await {
+            Ok(channel) => tokio::join!(watch_predecessor(channel), self.serve_requests(stop)).1,
+            Err(error) => {
+                tracing::error!(%error, "the old process did not hand over; exiting");
+                process::exit(1);
+            }
         }
+    }
+
+    async fn serve_requests(mut self, stop: &CancellationToken) -> ! {
         let mut successor = loop {
             let UpgradeRequest { by, outcome } = self.next_request().await;
             if let Some(file) = &self.replica_file {
@@ -174,11 +187,21 @@ impl Upgrader {
             }
         };
         drop(self.requests);
-        // A release without a link would take the message for the exit.
-        if successor.has_link {
-            handover::wait_for_last_requests().await;
-            drop(successor.channel.write_all(&[MSG_CLOSED]).await);
-        }
+        let (mut reader, mut writer) = successor.channel.split();
+        let reporting = async {
+            // A release without a link would take a message for the exit.
+            if successor.has_link {
+                handover::wait_for_last_requests().await;
+                drop(writer.write_all(&[MSG_CLOSED]).await);
+                handover::wait_for_last_datagrams().await;
+                drop(writer.write_all(&[MSG_RELEASED]).await);
+            }
+        };
+        let watching = async {
+            let _end = reader.read_u8().await;
+            handover::mark_stopping(); // the new process has exited, and the node with it
+        };
+        tokio::join!(reporting, watching);
         pending().await
     }
 

@@ -3,6 +3,7 @@
 //! # Invariants
 //! - The files have no name, so they vanish with their request, or with a process that is killed.
 //! - Together they never exceed the limit, and one never exceeds half of it.
+//! - They never make the disk cache evict for lack of free space.
 
 use std::fs::File;
 use std::io;
@@ -19,23 +20,31 @@ use meridian_edge_http::client_body::{ClientBody, ClientGone};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tracing::warn;
 
+use crate::error::UploadLimit;
 use crate::message::request_body_memory::{BodyMemory, BodyReservation};
 
 /// Space is reserved in these steps, which also limits the number of open files.
 const SPACE_STEP: u64 = 1 << 20;
 const READ_SIZE: u64 = 128 << 10;
+/// Space above `disk.keep_free` that is left to the disk cache, whose next write would evict otherwise.
+const CACHE_MARGIN: u64 = 32 << 20;
 
 #[derive(Debug)]
 pub struct BodyDisk {
     folder: Arc<Path>,
     space: BodyMemory,
+    /// Free bytes of the file system that uploads do not use.
+    min_free: u64,
     /// Whether the last write failed, so that only the first failure is logged.
     is_failing: AtomicBool,
 }
 
 impl BodyDisk {
-    pub fn new(folder: PathBuf, limit: u64) -> Self {
-        Self { folder: folder.into(), space: BodyMemory::new(limit), is_failing: false.into() }
+    /// `keep_free` is that of the disk cache in `folder`, if it has one.
+    pub fn new(folder: PathBuf, limit: u64, keep_free: Option<u64>) -> Self {
+        let min_free = keep_free.map_or(0, |bytes| bytes.saturating_add(CACHE_MARGIN));
+        let space = BodyMemory::new(limit);
+        Self { folder: folder.into(), space, min_free, is_failing: false.into() }
     }
 
     pub fn limit(&self) -> u64 {
@@ -60,35 +69,44 @@ impl BodyFile {
         self.length
     }
 
-    /// Appends `bytes`. `false`: there is no room, or the disk fails; the content is unchanged.
-    pub(crate) async fn try_append(&mut self, bytes: Bytes, disk: &BodyDisk) -> bool {
+    /// Appends `bytes`. After an error, the content is unchanged.
+    pub(crate) async fn append(
+        &mut self,
+        bytes: Bytes,
+        disk: &BodyDisk,
+    ) -> Result<(), UploadLimit> {
         let offset = self.length;
         let length = offset + bytes.len() as u64;
         if length > disk.limit() / 2 {
-            return false;
+            return Err(UploadLimit::Share);
         }
         let steps = length.next_multiple_of(SPACE_STEP) - offset.next_multiple_of(SPACE_STEP);
-        let Some(reserved) = disk.space.try_reserve(steps) else { return false };
+        let reserved = disk.space.try_reserve(steps).ok_or(UploadLimit::Total)?;
         let file = self.file.clone();
-        let folder = Arc::clone(&disk.folder);
+        let (folder, min_free) = (Arc::clone(&disk.folder), disk.min_free);
         let writing = spawn_blocking(move || {
+            if min_free > 0 && measure_free(&folder)? < min_free + bytes.len() as u64 {
+                return Ok(None);
+            }
             let file = file.map_or_else(|| tempfile::tempfile_in(folder).map(Arc::new), Ok)?;
-            file.write_all_at(&bytes, offset).map(|()| file)
+            file.write_all_at(&bytes, offset).map(|()| Some(file))
         });
         let written = writing.await.unwrap_or_else(|error| Err(error.into()));
         let was_failing = disk.is_failing.swap(written.is_err(), Ordering::Relaxed);
-        match written {
-            Ok(file) => self.file = Some(file),
-            Err(_) if was_failing => return false,
-            Err(error) => {
-                warn!(folder = %disk.folder.display(), %error, "cannot write an upload to disk");
-                return false;
-            }
+        if let (Err(error), false) = (&written, was_failing) {
+            warn!(folder = %disk.folder.display(), %error, "cannot write an upload to disk");
         }
+        let file = written.map_err(|_logged| UploadLimit::WriteError)?;
+        self.file = Some(file.ok_or(UploadLimit::KeepFree)?);
         self.length = length;
         self.reservations.extend((steps > 0).then_some(reserved));
-        true
+        Ok(())
     }
+}
+
+fn measure_free(folder: &Path) -> io::Result<u64> {
+    let stats = rustix::fs::statvfs(folder)?;
+    Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
 }
 
 /// The content of a file, followed by `rest`.

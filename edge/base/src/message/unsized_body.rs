@@ -4,9 +4,7 @@
 //! The body collects in memory, which is moved to a file whenever it is full.
 //!
 //! # Invariants
-//! - A body that does not fit loses no byte: it is the file, the memory, and the unread rest.
-
-use std::mem::take;
+//! - A body that does not fit is refused, since such an application would store it empty.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, header};
@@ -15,7 +13,7 @@ use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::trailers::is_rpc_stream;
 use tokio::task::coop::consume_budget;
 
-use crate::error::BodyError;
+use crate::error::{BodyError, UploadLimit};
 use crate::message::request_body::RequestBody;
 use crate::message::request_body_file::{BodyDisk, BodyFile, FileThenRest};
 use crate::message::request_body_memory::{BodyMemory, BodyReservation};
@@ -38,8 +36,6 @@ pub fn is_stream(headers: &HeaderMap) -> bool {
 pub struct BufferLimits<'a> {
     /// A body up to this size can be sent again.
     pub retry_buffer: u64,
-    /// Whether a body that has filled its file may go on in memory.
-    pub needs_length: bool,
     pub memory: &'a BodyMemory,
     pub disk: &'a BodyDisk,
 }
@@ -47,9 +43,8 @@ pub struct BufferLimits<'a> {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Buffering {
     Complete,
-    TooLarge,
-    /// Other bodies have taken the room.
-    NoRoom,
+    /// It fits neither into a file nor into memory.
+    Refused(UploadLimit),
 }
 
 /// Bytes in memory, with their reservations.
@@ -92,7 +87,8 @@ impl AsRef<[u8]> for Received {
 struct Spool {
     file: BodyFile,
     tail: Received,
-    is_file_full: bool,
+    /// Why the file takes no more. The rest stays in memory.
+    file_limit: Option<UploadLimit>,
 }
 
 impl Spool {
@@ -100,28 +96,31 @@ impl Spool {
         self.file.length() + self.tail.bytes.len() as u64
     }
 
-    async fn try_append(&mut self, data: &[u8], limits: BufferLimits<'_>) -> bool {
-        if !self.is_file_full {
-            let in_memory = (self.tail.bytes.len() + data.len()) as u64;
+    async fn append(&mut self, data: &[u8], limits: BufferLimits<'_>) -> Result<(), UploadLimit> {
+        let in_memory = (self.tail.bytes.len() + data.len()) as u64;
+        if self.file_limit.is_none() {
             if in_memory <= limits.retry_buffer.max(MAX_STEP as u64)
                 && self.tail.try_append(data, limits.memory)
             {
-                return true;
+                return Ok(());
             }
-            if self.file.try_append([&self.tail.bytes, data].concat().into(), limits.disk).await {
-                self.tail = Received::default();
-                return true;
-            }
-            self.is_file_full = true;
+            let bytes = [&self.tail.bytes, data].concat().into();
+            self.file_limit = self.file.append(bytes, limits.disk).await.err();
         }
-        // Without a file, memory is the only place.
-        (limits.needs_length || self.file.length() == 0)
-            && self.tail.try_append(data, limits.memory)
+        match self.file_limit {
+            None => self.tail = Received::default(),
+            Some(_) if self.tail.try_append(data, limits.memory) => {}
+            // It would fit if it had the memory to itself.
+            Some(UploadLimit::Share) if in_memory <= limits.memory.limit() => {
+                return Err(UploadLimit::Total);
+            }
+            Some(limit) => return Err(limit),
+        }
+        Ok(())
     }
 }
 
-/// Waits for the end of `request`, for as long as `accept.min_rate` allows. If it does not fit, it
-/// stays a stream.
+/// Waits for the end of `request`, for as long as `accept.min_rate` allows.
 pub async fn buffer_unsized(
     request: &mut RequestBody,
     limits: BufferLimits<'_>,
@@ -130,37 +129,32 @@ pub async fn buffer_unsized(
         return Ok(Buffering::Complete);
     };
     let mut spool = Spool::default();
-    let outcome = loop {
+    loop {
         rate.set_waiting(true);
         let frame = body.frame().await.transpose().map_err(|_gone| BodyError::ClientGone)?;
-        let Some(frame) = frame else { break Buffering::Complete };
+        let Some(frame) = frame else { break };
         let data = frame.into_data().unwrap_or_default(); // unannounced trailers are never forwarded
         rate.record_bytes(data.len());
         rate.set_waiting(false);
         if spool.length() + data.len() as u64 > *limit {
             return Err(BodyError::TooLarge(*limit));
         }
-        if !spool.try_append(&data, limits).await {
-            let is_too_large = (spool.tail.bytes.len() + data.len()) as u64 > limits.memory.limit();
-            body.unread(data);
-            break if is_too_large { Buffering::TooLarge } else { Buffering::NoRoom };
+        if let Err(limit) = spool.append(&data, limits).await {
+            return Ok(Buffering::Refused(limit));
         }
         consume_budget().await;
-    };
+    }
     rate.set_waiting(false);
     let is_repeatable = spool.file.length() == 0 && spool.length() <= limits.retry_buffer;
     let tail = Bytes::from_owner(spool.tail);
-    if outcome != Buffering::Complete {
-        body.unread(tail);
-    } else if is_repeatable {
+    if is_repeatable {
         *request = RequestBody::Buffered(tail, BodyReservation::default());
-        return Ok(outcome);
     } else {
-        *body = ClientBody::from_bytes(tail);
         rate.mark_as_stream(); // the client is silent while the origin reads
+        let whole = FileThenRest::new(spool.file, ClientBody::from_bytes(tail));
+        *body = ClientBody::Streamed(whole.boxed());
     }
-    *body = ClientBody::Streamed(FileThenRest::new(spool.file, take(body)).boxed());
-    Ok(outcome)
+    Ok(Buffering::Complete)
 }
 
 #[cfg(test)]

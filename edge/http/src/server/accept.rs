@@ -16,7 +16,7 @@ use meridian_control_node::sys::{TcpListener, TcpStream, align_period, millis, n
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::{JoinError, JoinSet, yield_now};
-use tokio::time::{Interval, MissedTickBehavior, interval_at, sleep, sleep_until, timeout};
+use tokio::time::{Interval, MissedTickBehavior, interval_at, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};
 
@@ -143,7 +143,7 @@ struct RunningListener<H> {
     tasks: JoinSet<TaskResult>,
     parked: IdleSockets<IdleState>,
     sweeps: Interval,
-    /// Cancelled when connections take no more requests.
+    /// Cancelled when tunnels must end.
     draining: CancellationToken,
 }
 
@@ -282,7 +282,8 @@ impl<H: Handler> RunningListener<H> {
         }
     }
 
-    /// Lets each connection finish its current requests, within `drain_timeout`.
+    /// Lets each connection finish its current requests: within `drain_timeout`, unless another
+    /// process continues the node.
     async fn drain(mut self, takes_requests: ListenerGuard) {
         let limits = self.listener.handler.limits();
         self.for_each_open(Connection::close_after_next_response);
@@ -295,14 +296,15 @@ impl<H: Handler> RunningListener<H> {
         if !lame_duck.is_zero() {
             // Again, for the connections that were parked.
             self.for_each_open(Connection::close_after_next_response);
-            self.join_tasks_within(lame_duck).await;
+            self.join_tasks_until(sleep(lame_duck)).await;
         }
         self.for_each_open(Connection::close_gracefully);
-        self.draining.cancel();
         drop(takes_requests);
+        self.join_tasks_until(handover::wait_for_drain_end(Duration::ZERO)).await;
+        self.draining.cancel();
         let total = limits.drain_timeout;
-        self.join_tasks_within(total.saturating_sub(lame_duck).max(total.min(HANDOVER_GRACE)))
-            .await;
+        let rest = total.saturating_sub(lame_duck).max(total.min(HANDOVER_GRACE));
+        self.join_tasks_until(sleep(rest)).await;
         if !self.tasks.is_empty() {
             warn!(connections = self.tasks.len(), "drain timeout exceeded; connections cut");
             self.tasks.shutdown().await;
@@ -328,8 +330,8 @@ impl<H: Handler> RunningListener<H> {
         self.open.lock().values().for_each(|connection| apply(connection));
     }
 
-    /// Waits until all connections have ended, or for `limit`. Their timeouts still apply.
-    async fn join_tasks_within(&mut self, limit: Duration) {
+    /// Waits until all connections have ended, or for `end`. Their timeouts still apply.
+    async fn join_tasks_until(&mut self, end: impl Future<Output = ()>) {
         let joining = async {
             loop {
                 tokio::select! {
@@ -338,7 +340,11 @@ impl<H: Handler> RunningListener<H> {
                 }
             }
         };
-        drop(timeout(limit, joining).await);
+        tokio::select! {
+            biased;
+            () = joining => {}
+            () = end => {}
+        }
     }
 }
 

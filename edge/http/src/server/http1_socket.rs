@@ -23,6 +23,7 @@ use tokio::time::{Sleep, sleep};
 
 use crate::batch::{JoinBatch, join_batch};
 use crate::file_server::FilePart;
+use crate::flow::{Reservation, Share};
 use crate::http1_framing::{BodyFraming, Framing};
 use crate::http2::service::Transport;
 use crate::http2_frames::IoProgress;
@@ -40,6 +41,10 @@ const FIRST_BYTE: &[u8] = b"H";
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// A stream that pauses for this long ends, if its client may have left.
 const MAX_SILENCE_IF_CLOSED: Duration = Duration::from_secs(1);
+
+/// hyper doubles its buffer after each read that fills it, and keeps it while a client pauses. So larger
+/// reads need a reservation.
+const MAX_UNRESERVED_READ: usize = 32 << 10;
 
 /// The output of handler `H` that is written without hyper.
 type Output<H> = DirectWrite<<<H as Handler>::Body as ResponseBody>::Unsent>;
@@ -95,6 +100,8 @@ pub(super) struct Http1Socket<S, H: Handler> {
     is_eof_deferred: bool,
     /// Set after the last response, if the client may still be sending.
     linger: Option<Box<Linger>>,
+    /// For hyper's read buffer, if that is large.
+    read_buffer: Reservation,
 }
 
 impl<S: Transport, H: Handler> Http1Socket<S, H> {
@@ -113,7 +120,32 @@ impl<S: Transport, H: Handler> Http1Socket<S, H> {
             half_close: None,
             is_eof_deferred: false,
             linger: None,
+            read_buffer: Reservation::default(),
         }
+    }
+
+    /// Reads into hyper's buffer, and leaves some of it empty if it may not grow.
+    fn poll_socket(
+        &mut self,
+        context: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let room = buf.remaining();
+        let mut limit = room;
+        if room > MAX_UNRESERVED_READ {
+            // The origin may not have taken the previous buffer yet.
+            let wanted = u32::try_from(room * 2).unwrap_or(u32::MAX);
+            limit =
+                MAX_UNRESERVED_READ.max(self.read_buffer.grow(wanted, Share::Half) as usize / 2);
+        }
+        if limit >= room {
+            return Pin::new(&mut self.socket).poll_read(context, buf);
+        }
+        let mut part = ReadBuf::new(buf.initialize_unfilled_to(limit));
+        ready!(Pin::new(&mut self.socket).poll_read(context, &mut part))?;
+        let read = part.filled().len();
+        buf.advance(read);
+        Poll::Ready(Ok(()))
     }
 
     /// Records the result of a write.
@@ -355,7 +387,7 @@ impl<S: Transport, H: Handler> AsyncRead for Http1Socket<S, H> {
             return Poll::Ready(Ok(()));
         }
         let before = buf.filled().len();
-        let read = Pin::new(&mut self.socket).poll_read(context, buf);
+        let read = self.poll_socket(context, buf);
         let received = buf.filled().get(before..).unwrap_or_default();
         let is_eof = received.is_empty() && matches!(read, Poll::Ready(Ok(())));
         if is_eof && self.framing.is_between_messages() && self.connection.is_serving() {

@@ -78,7 +78,7 @@ pub fn decide_retry(
             | FetchError::BucketRejected { .. }
             | FetchError::InternalRedirect { .. }
             | FetchError::RequestTooLarge { .. }
-            | FetchError::UploadNotBuffered { .. }
+            | FetchError::UploadNotBuffered(_)
             | FetchError::HttpRequestError { .. }
             | FetchError::SharedFailure { .. }
             | FetchError::ProxyInternalError

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::Poll;
 
 use http_body::Body as _;
-use meridian_edge_base::error::{BodyError, FetchError};
+use meridian_edge_base::error::{BodyError, FetchError, UploadLimit};
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_base::message::unsized_body::{
     BufferLimits, Buffering, buffer_unsized, is_stream,
@@ -39,19 +39,16 @@ pub(super) async fn buffer_body(
     if is_read(client) && !needs_length && is_silent(&mut body).await? {
         return Ok(body);
     }
-    let limits = BufferLimits { retry_buffer, needs_length, memory, disk: &core.edge.body_disk };
+    let limits = BufferLimits { retry_buffer, memory, disk: &core.edge.body_disk };
     let outcome = Box::pin(buffer_unsized(&mut body, limits)).await.map_err(map_body_error)?;
-    if outcome == Buffering::Complete {
-        return Ok(body);
-    }
-    // Such an origin would take a chunked body for an empty one.
-    if needs_length {
-        core.edge.report_limit("accept.body_disk", site, "upload without a length refused");
-        let is_too_large = outcome == Buffering::TooLarge;
-        return Err(FetchError::UploadNotBuffered { limit: limits.disk.limit(), is_too_large });
-    }
-    core.edge.report_limit("accept.body_disk", site, "body forwarded without a length");
-    Ok(body)
+    let Buffering::Refused(limit) = outcome else { return Ok(body) };
+    let key = match limit {
+        UploadLimit::Share | UploadLimit::Total => "accept.body_disk",
+        UploadLimit::KeepFree => "disk.keep_free",
+        UploadLimit::WriteError => "free disk space for uploads",
+    };
+    core.edge.report_limit(key, site, "upload without a length refused");
+    Err(FetchError::UploadNotBuffered(limit))
 }
 
 /// Whether nothing of `request` has arrived yet.
