@@ -95,7 +95,7 @@ async fn measures_each_url_and_what_a_seed_saves() {
     let report = read_report(&format_url(&origin), &[]).await;
     let rows = [
         ("/", [true, true, false], None, 1),
-        ("/fresh", [true, false, true], Some("seed"), 2),
+        ("/fresh", [true, false, true], Some("seed"), 3), // a copy, and a response with a TTL,
         ("/bare", [false, false, true], Some("seed"), 2),
         ("/css/b.css", [false, false, true], Some("seed"), 2),
         ("/private", [false, false, true], Some("seed"), 2),
@@ -133,7 +133,7 @@ async fn measures_each_url_and_what_a_seed_saves() {
     assert!(page.contains("&lt;script&gt;") && !page.contains("<script"), "{page}");
 
     let (ended, _) = run_demo(&format_url(&origin), &["--details"]).await;
-    for text in ["/fresh", "/bare", "/private", "/cookie", "set_cookie"] {
+    for text in ["/fresh", "/bare", "/private", "/cookie", "seed --for-outage"] {
         assert!(ended.stdout.contains(text), "{text}: {ended:?}");
     }
 }

@@ -91,6 +91,8 @@ pub struct Crawl {
     /// Skipped URLs, grouped by cause.
     skipped: BTreeMap<String, BTreeSet<String>>,
     keeps_assets: bool,
+    /// See [`Self::with_first_nofollow_links`]. It ends with the first page.
+    follows_any_link: bool,
     /// An estimate of all that it has kept.
     memory: usize,
 }
@@ -107,6 +109,7 @@ impl Crawl {
             resources: Vec::new(),
             skipped: BTreeMap::new(),
             keeps_assets: false,
+            follows_any_link: false,
             memory: 0,
         }
     }
@@ -115,6 +118,12 @@ impl Crawl {
     #[must_use]
     pub fn with_assets(self) -> Self {
         Self { keeps_assets: true, ..self }
+    }
+
+    /// Also follows the first page's links with `rel="nofollow"`, which lead to pages such as a login.
+    #[must_use]
+    pub fn with_first_nofollow_links(self) -> Self {
+        Self { follows_any_link: true, ..self }
     }
 
     /// Counts the memory for `text`. `false`: there is none left.
@@ -144,6 +153,7 @@ impl Crawl {
         fetch: impl AsyncFnMut(&str) -> FetchResult,
     ) -> Result<(), String> {
         self.visit_page(path, fetch).await;
+        self.follows_any_link = false;
         if self.resources.iter().any(|resource| resource.status.is_success()) {
             return Ok(());
         }
@@ -218,7 +228,8 @@ impl Crawl {
             let text = String::from_utf8_lossy(&response.body);
             let found = find_references(&self.site, &path, syntax, &text);
             dependencies.extend(found.assets);
-            found.links.into_iter().for_each(|link| self.queue_page(link));
+            let nofollow = if self.follows_any_link { found.nofollow_links } else { Vec::new() };
+            found.links.into_iter().chain(nofollow).for_each(|link| self.queue_page(link));
             found.external.into_iter().for_each(|url| self.skip_other_host(url));
         }
         let [cache_control, cache_status, location] =
@@ -283,6 +294,8 @@ pub struct References {
     pub assets: BTreeSet<String>,
     /// The paths that it links to, in order.
     pub links: Vec<String>,
+    /// Those with `rel="nofollow"`.
+    nofollow_links: Vec<String>,
     /// The URLs that it loads from other hosts.
     pub external: BTreeSet<String>,
 }
@@ -304,7 +317,9 @@ fn resolve_references(site: &Url, references: Vec<Reference>) -> References {
     let mut found = References::default();
     for reference in references {
         let path = resolve_url(site, &reference.base, &reference.url);
-        if reference.is_link {
+        if reference.is_nofollow {
+            found.nofollow_links.extend(path);
+        } else if reference.is_link {
             found.links.extend(path);
         } else if let Some(path) = path {
             found.assets.insert(path);

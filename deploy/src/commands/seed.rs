@@ -6,6 +6,7 @@
 
 pub(crate) mod crawl;
 pub(crate) mod orders;
+mod popular;
 mod push;
 pub(crate) mod retry;
 mod survival;

@@ -46,7 +46,12 @@ pub fn list_requests(document: Document, path: &str, text: &str) -> Vec<Referenc
         page.read_html(text);
     }
     if document == Document::Page {
-        let favicon = Reference { base: path.to_owned(), url: FAVICON.to_owned(), is_link: false };
+        let favicon = Reference {
+            base: path.to_owned(),
+            url: FAVICON.to_owned(),
+            is_link: false,
+            is_nofollow: false,
+        };
         page.references.push(page.icon.take().map_or(favicon, |(_, icon)| icon));
     }
     page.references
@@ -208,8 +213,10 @@ impl Page {
             let fits = ["any", "16x16", "32x32"].iter().any(|size| link.has_word("sizes", size));
             if self.icon.as_ref().is_none_or(|(has_fit, _)| fits && !has_fit) {
                 let url = href.to_owned();
-                self.icon =
-                    Some((fits, Reference { base: self.base.clone(), url, is_link: false }));
+                self.icon = Some((
+                    fits,
+                    Reference { base: self.base.clone(), url, is_link: false, is_nofollow: false },
+                ));
             }
         }
     }

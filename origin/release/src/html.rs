@@ -275,7 +275,7 @@ fn url_role(tag: &str, name: &str, rel: &str) -> Option<UrlRole> {
         ("link", "href") if has_rel(&["manifest"]) => Some(UrlRole::FixedName),
         ("link", "href") if has_rel(&LOADED_LINKS) => Some(UrlRole::Load),
         ("link" | "a" | "area", "href") | ("a", "xlink:href") => {
-            Some(UrlRole::Link { follow: tag != "link" && !has_rel(&["nofollow"]) })
+            Some(UrlRole::Link { is_metadata: tag == "link", is_nofollow: has_rel(&["nofollow"]) })
         }
         ("use" | "image" | "feimage" | "script", "href" | "xlink:href")
         | ("img" | "script" | "source" | "video" | "audio" | "track", "src")

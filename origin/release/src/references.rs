@@ -40,12 +40,19 @@ pub struct Reference {
     pub url: String,
     /// Whether the URL is a link, which a browser does not load by itself.
     pub is_link: bool,
+    /// The link has `rel="nofollow"`, as those to actions and logins often do.
+    pub is_nofollow: bool,
 }
 
 /// Adds a reference, within limits: each has a copy of a `<base>`, which may be as long as its page.
 pub(crate) fn add_reference(references: &mut Vec<Reference>, base: &str, url: &str, is_link: bool) {
     if references.len() < MAX_REFERENCES && base.len() + url.len() <= MAX_LENGTH {
-        references.push(Reference { base: base.to_owned(), url: url.to_owned(), is_link });
+        references.push(Reference {
+            base: base.to_owned(),
+            url: url.to_owned(),
+            is_link,
+            is_nofollow: false,
+        });
     }
 }
 
@@ -57,12 +64,16 @@ pub fn list_references(syntax: Syntax, path: &str, text: &str) -> Vec<Reference>
             UrlRole::Load => true,
             // Other imports are names from an import map, which lists their URLs itself.
             UrlRole::Import => url.starts_with(['/', '.']) || is_external(url),
-            UrlRole::Link { follow } => follow,
+            UrlRole::Link { is_metadata, .. } => !is_metadata,
             UrlRole::FixedName | UrlRole::Computed => false,
         };
         if is_url && !url.is_empty() && !url.starts_with('#') {
             let is_link = matches!(role, UrlRole::Link { .. });
+            let before = references.len();
             add_reference(&mut references, base, url, is_link);
+            if let Some(added) = references.get_mut(before) {
+                added.is_nofollow = matches!(role, UrlRole::Link { is_nofollow: true, .. });
+            }
         }
         None
     };

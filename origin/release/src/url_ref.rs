@@ -12,9 +12,8 @@ pub(crate) enum UrlRole {
     Load,
     /// Imported by a module: a path, or a name from an import map.
     Import,
-    /// A link to a page, whose URL must stay stable. `follow` is false for metadata and `nofollow`
-    /// links, which crawlers skip.
-    Link { follow: bool },
+    /// A link to a page, whose URL must stay stable.
+    Link { is_metadata: bool, is_nofollow: bool },
     /// Must keep its name: a service worker or web manifest.
     FixedName,
     /// Not a URL, but code that computes one.

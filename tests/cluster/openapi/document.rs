@@ -40,6 +40,7 @@ const EDGE: &str = "\
     POST /v1/comparisons/{name}, POST /v1/rehearsals, GET /v1/series, GET /v1/query-policies, \
     POST /v1/sites/{name}/preview, GET /v1/sites/{name}/file, POST /v1/loss-checks, \
     POST /v1/reload, POST /v1/signatures, GET /v1/sites/{name}, GET /v1/status, GET /v1/store, GET /v1/stored, \
+    GET /v1/purges, GET /v1/seeds, POST /v1/seeds, GET /v1/seeds/{id}, DELETE /v1/seeds/{id}, \
     PUT /v1/stored, POST /v1/sweeps, GET /v1/traffic, GET /v1/traffic/tail, GET /v1/trials/{name}, \
     PUT /v1/trials/{name}, DELETE /v1/trials/{name}, GET /v1/uncounted, POST /v1/upgrade";
 
@@ -120,7 +121,14 @@ impl Node {
         for (method, path) in self.endpoints() {
             // Only a cluster from `init` offers a backup of its identity, and only an edge gets peers.
             let is_offered = path != "/v1/cluster-backup" && path != PEERS;
-            if method != "GET" || !is_offered || self.document.answer("get", &path).is_none() {
+            // An edge leaves these to its control plane.
+            let is_at_replica = self.document.0["paths"].get("/v1/sweeps").is_some()
+                && (path.starts_with("/v1/seeds") || path == "/v1/purges");
+            if method != "GET"
+                || !is_offered
+                || is_at_replica
+                || self.document.answer("get", &path).is_none()
+            {
                 continue;
             }
             let value = values.iter().find(|(known, _)| *known == path);

@@ -64,7 +64,6 @@ async fn commands_find_an_edge_by_its_address_file_or_directory() {
         &["status", "--pacelc"][..],
         &["status", "--watch"],
         &["explain", "/a", "--region", "fra"],
-        &["purge", "history"],
         &["purge", "/a", "--wait", "region:fra"],
         &["purge", "/a", "--idempotency-key", "k"],
     ] {

@@ -10,6 +10,11 @@ use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use crate::site::files::{SMALL, save, wait_for_output};
 use crate::site::outage_edits::{KEYED, LAST_RESORT, count_served, start_origin};
 
+/// Whether the report advises a seed that needs a cacheable response.
+fn has_plain_seed(report: &str) -> bool {
+    report.lines().any(|line| line.contains("meridian seed") && !line.contains("--for-outage"))
+}
+
 #[tokio::test]
 async fn advice_that_would_fail_in_an_outage_is_withheld() {
     let origin = start_origin().await;
@@ -141,7 +146,7 @@ async fn no_rule_is_advised_if_anonymous_clients_would_leave_no_copy() {
             report.contains(&format!("\n{reason}: ")) && !report.contains("[[rule]]"),
             "{report}"
         );
-        assert_eq!(report.contains("meridian seed"), reason == "cookie", "{report}");
+        assert_eq!(has_plain_seed(&report), reason == "cookie", "{report}");
     }
 }
 
@@ -203,7 +208,7 @@ async fn check_redirect_to_login_form(origin: &ScriptedOrigin, cluster: &Cluster
     ] {
         let report = cluster.run_ok(&["outage", "--url", url]).await;
         assert!(report.contains(want), "{report}");
-        assert!(!report.contains("[[rule]]") && !report.contains("meridian seed"), "{report}");
+        assert!(!report.contains("[[rule]]") && !has_plain_seed(&report), "{report}");
     }
 }
 

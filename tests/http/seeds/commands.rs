@@ -12,8 +12,11 @@ use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use super::fixtures::{GUEST, NO_STORE, PRIVATE, SETS_COOKIE, send_page, use_disk};
 use crate::buckets::wait_for_disk;
-use crate::last_word::fixtures::{CSS, HTML, MAX_AGE, add_headers};
+use crate::last_word::fixtures::{BROWSER, CSS, HTML, MAX_AGE, add_headers};
 use crate::reports::access_log::{in_json, lines};
+
+/// Only the first page's links with `nofollow` are followed.
+const ABOUT: &str = "<a href=edit rel=nofollow></a>";
 
 async fn run_at(edge: &EdgeProcess, arguments: &[&str]) -> ProcessOutput {
     let output = Process::run(&[arguments, &["--edge", edge.admin()]].concat()).await;
@@ -31,24 +34,34 @@ fn compress_text(text: &str) -> Vec<u8> {
 async fn a_crawl_keeps_gzipped_pages_with_their_assets_and_says_what_is_missing() {
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, use_disk).await;
-    let home = "<link rel=stylesheet href=a.css><a href=about></a><a href=account></a>";
+    let home =
+        "<link rel=stylesheet href=a.css><a href=about rel=nofollow></a><a href=account></a>";
     let headers = [HTML, NO_STORE, SETS_COOKIE, ("content-encoding", "gzip")];
     origin.script_default(status(404));
     origin.script("/", add_headers(ok(compress_text(home)), &headers));
-    origin.script("/about", send_page("about", &[PRIVATE]));
+    origin.script("/about", send_page(ABOUT, &[PRIVATE]));
     origin.script("/account", status(302).header("location", "/about"));
     origin.script("/a.css", add_headers(ok("style"), &[CSS, PRIVATE]));
+    for (unlinked, visits) in [("/welcome", 3), ("/confirm/a1b2", 1)] {
+        origin.script(unlinked, send_page("unlinked", &[PRIVATE]));
+        for _ in 0..visits {
+            edge.get_with(unlinked, GUEST).await;
+        }
+    }
     wait_for_disk(&edge).await;
 
     let output = run_at(&edge, &["seed", "--crawl", "--for-outage", "7d", "--rate", "500"]).await;
 
-    let summary = "2 pages and 1 asset survive an outage for the next 7d";
+    let summary = "3 pages and 1 asset survive an outage for the next 7d";
     assert!(output.stdout.contains(summary), "{output:?}");
     assert!(output.stderr.contains("may lead to a login: 1, such as /account"), "{output:?}");
+    assert_eq!(["/edit", "/confirm/a1b2"].map(|path| origin.count(path)), [0, 1]);
     drop(origin);
     let report = run_at(&edge, &["outage", "--url", "/about"]).await;
     assert!(report.stdout.contains("1 of 1 page"), "{report:?}");
-    for (path, body) in [("/", home), ("/about", "about"), ("/a.css", "style")] {
+    let reply = edge.get_with("/", &[BROWSER, ("accept-encoding", "gzip")]).await;
+    assert_eq!(reply.body, compress_text(home));
+    for (path, body) in [("/about", ABOUT), ("/welcome", "unlinked"), ("/a.css", "style")] {
         assert_eq!(edge.get_with(path, GUEST).await.text(), body);
     }
 }

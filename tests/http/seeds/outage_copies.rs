@@ -138,3 +138,14 @@ async fn what_may_belong_to_a_login_or_a_session_is_not_kept() {
         assert_eq!(cdn.visit(path, GUEST).await.header("location"), Some("/login"), "{path}");
     }
 }
+
+#[tokio::test]
+async fn a_path_is_seeded_for_the_host_that_local_visitors_use() {
+    let origin = ScriptedOrigin::start().await;
+    let cdn = Cdn::start(&origin, Route::Direct, "preserve_host = true").await;
+    origin.script("/", send_page("seeded", &[PRIVATE]));
+    seed_for_outage(&cdn.edge, &["/"]).await;
+    drop(origin);
+
+    assert_eq!(cdn.read("/", GUEST).await, "200 seeded");
+}

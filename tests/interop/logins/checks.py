@@ -3,6 +3,9 @@
 from client import PERSONAL_WORD, USERS, Visit, make_secret
 from story import OUTAGE
 
+# The phase in which a guest shows what is public, without a cache.
+ONLY_DIRECT = "only direct"
+
 
 def check_direct_play(story):
     """A login that does not work would look the same through every cache, and prove nothing."""
@@ -31,7 +34,8 @@ def compare_visits(direct, cached):
     """Returns the leaks and the other wrong views, as lines of text."""
     public = {(visit.target, visit.view) for visit in direct.values() if not visit.user}
     leaks = []
-    wrong_views = [f"{step}: not reached" for step in direct if step not in cached]
+    wrong_views = [f"{step}: not reached" for step in direct
+                   if step not in cached and not step.startswith(ONLY_DIRECT)]
     for step, visit in cached.items():
         if step not in direct:
             wrong_views.append(f"{step}: not requested without a cache")

@@ -8,7 +8,7 @@ import urllib.request
 
 from application import Application
 from caches import SEEDED, WITH_TUNE, start_cache, start_relay
-from checks import check_direct_visitors
+from checks import ONLY_DIRECT, check_direct_visitors
 from client import USERS, Client, Visit
 from freshness import allows_caching
 from recording import Recording, record_visit
@@ -53,7 +53,6 @@ class Crowd:
         self.seeded = SeededEdge(stage, program, self.relay, application.host) if cache == SEEDED else None
         if self.seeded:
             port = self.seeded.port
-            self.take_origin_count()  # of the seed
         else:
             port = start_cache(stage, cache, program, self.relay, rules) if cache else self.relay.server_port
         self.site = f"http://{application.host}:{port}"
@@ -168,6 +167,9 @@ class Measure:
             crowd.send_wave(VISITORS)
         for cache, crowd in self.crowds.items():
             self.counts[cache].at_once = crowd.take_origin_count()
+        # Like a nightly job: the site has had visitors, and more of them log in afterwards.
+        self.crowds[SEEDED].seeded.seed_pages()
+        self.crowds[SEEDED].take_origin_count()
         direct = self.crowds[None]
         check_direct_visitors(direct.collect_visits())
         self.optimum = count_safe_repeats(direct.visitors)
@@ -197,6 +199,11 @@ class Measure:
 
     def send_in_outage(self) -> None:
         targets = self.application.public_pages + self.application.more_pages
+        stranger = Client("guest", self.crowds[None].site, keeps_cookies=False)
+        stranger.phase = ONLY_DIRECT
+        for target in self.application.private_pages:
+            stranger.send(target)
+        self.visits[None] |= stranger.visits
         wanted = render_pages(self.stage, self.crowds[None].site, targets)
         for cache, crowd in self.crowds.items():
             crowd.wait_for_expiry()

@@ -23,7 +23,7 @@ await bounded(300_000, async () => {
     if (index % 2 === 0) {
       await tab.send('Network.setCookie', { url, name: 'consent', value: 'yes', path: '/' })
     }
-    await tab.load(() => tab.send('Page.navigate', { url }))
+    await tab.open(url)
     pages.push(await tab.evaluate(DESCRIBE_PAGE))
   }
   console.log(JSON.stringify(pages))

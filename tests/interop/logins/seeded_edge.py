@@ -1,9 +1,8 @@
-"""A single edge with a disk, which `meridian seed --crawl --for-outage` has filled."""
+"""A single edge with a disk, which `meridian seed --crawl --for-outage` fills."""
 
 import json
 import pathlib
 import subprocess
-import urllib.request
 
 from relay import Relay
 from stage import Stage
@@ -25,21 +24,19 @@ class SeededEdge:
         self.file = stage.folder / "seeded.toml"
         self.file.write_text(f'origin = "http://127.0.0.1:{relay.server_port}"\npreserve_host = true\n')
         self.process = self.start_edge()
-        start = f"http://{host}:{self.port}/"
-        self.summary = stage.run(program, "seed", "--crawl", start, "--for-outage", "7d", "--edge", self.admin)
+        self.start = f"http://{host}:{self.port}/"
+        self.summary = ""
+
+    def seed_pages(self) -> None:
+        command = ["seed", "--crawl", self.start, "--for-outage", "7d", "--edge", self.admin]
+        self.summary = self.stage.run(self.program, *command)
 
     def start_edge(self) -> subprocess.Popen[bytes]:
-        self.stage.start(self.program, "edge", self.file, "--listen", f"127.0.0.1:{self.port}", "--admin", self.admin,
-                         "--disk", self.stage.folder / "disk")
-        self.stage.wait_until("the edge has read its disk", self.has_disk, pause=0.1)
+        log = self.stage.start(self.program, "edge", self.file, "--listen", f"127.0.0.1:{self.port}", "--admin",
+                               self.admin, "--disk", self.stage.folder / "disk")
+        lines = ["disk cache index loaded", "listening"]
+        self.stage.wait_until("the edge has read its disk", lambda: all(line in log.read_text() for line in lines))
         return self.stage.processes[-1][0]
-
-    def has_disk(self) -> bool:
-        try:
-            with urllib.request.urlopen(f"http://{self.admin}/v1/status") as response:
-                return json.load(response)["disk"]["state"] == "on"
-        except OSError:
-            return False
 
     def restart_edge(self) -> None:
         self.process.terminate()

@@ -24,6 +24,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use url::Url;
 
 use crate::cli::seed::SeedArgs;
+use crate::commands::seed::popular::list_popular_pages;
 use crate::commands::seed::retry::with_retries;
 use crate::commands::seed::target::{SeedTarget, SeededEdge};
 use crate::error::{CommandError, error_chain};
@@ -69,7 +70,11 @@ pub(super) async fn crawl_sites(
         let origin = first.origin().ascii_serialization();
         let address = if first.scheme() == "https" { &origin } else { edge };
         let client = Client::for_site(address, args.ca.as_deref())?;
-        let mut crawl = crawl_site(client, first, others, args).await?;
+        let mut pages = Vec::from_iter(others.iter().map(extract_path));
+        if args.for_outage.is_some() && first.path() == "/" {
+            pages.extend(list_popular_pages(&edges, first).await);
+        }
+        let mut crawl = crawl_site(client, first, pages, args).await?;
         urls.extend(select_urls(&mut crawl, &prefix, args.for_outage.is_some()));
         crawl.list_notes().iter().for_each(|note| print_notice(note));
     }
@@ -105,7 +110,7 @@ async fn wait_for_repeated_purge(control: &Client) -> Result<(), CommandError> {
 async fn crawl_site(
     client: Client,
     first: &Url,
-    others: &[Url],
+    pages: Vec<String>,
     args: &SeedArgs,
 ) -> Result<Crawl, CommandError> {
     let client = client.with_host(first.authority()).with_timeout(TIMEOUT);
@@ -127,7 +132,10 @@ async fn crawl_site(
     };
     print_notice(&format!("crawling up to {} pages from {first}", args.max_pages));
     let mut crawl = Crawl::new(first, "");
-    others.iter().for_each(|url| crawl.queue_page(extract_path(url)));
+    if args.for_outage.is_some() {
+        crawl = crawl.with_first_nofollow_links();
+    }
+    pages.into_iter().for_each(|path| crawl.queue_page(path));
     let started = crawl.visit_start(extract_path(first), &fetch).await;
     started.map_err(|cause| CommandError::Failed(format!("cannot crawl {first}: {cause}")))?;
     crawl.visit_page(FAVICON.to_owned(), &fetch).await;

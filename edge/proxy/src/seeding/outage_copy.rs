@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{ACCEPT, ACCEPT_ENCODING, SET_COOKIE, USER_AGENT};
+use http::header::{ACCEPT, ACCEPT_ENCODING, HOST, SET_COOKIE, USER_AGENT};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
@@ -107,6 +107,9 @@ fn prepare_stranger(
     fetcher: &Prefetcher<'_>,
     mut headers: HeaderMap,
 ) -> Result<(RequestContext, CacheKey), SeedOutcome> {
+    if fetcher.site.preserve_host && !headers.contains_key(HOST) {
+        return Err(permanent_failure("its site caches by host: give a full URL, or set hosts"));
+    }
     headers.insert(ACCEPT, HeaderValue::from_static(ACCEPT_PAGE));
     headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
     headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
@@ -210,7 +213,8 @@ impl NewCopy<'_> {
         }
         let may_use_disk = site.may_use_disk() && copy.head().may_go_to_disk();
         match core.edge.disk.as_ref().filter(|_| may_use_disk) {
-            Some(disk) if disk.may_contain(key) || disk.is_writing(key) => Ok(()),
+            // In this order, since the write may end in between.
+            Some(disk) if disk.is_writing(key) || disk.may_contain(key) => Ok(()),
             Some(_) => Err(permanent_failure(
                 "the disk does not take it: see disk.keep_free and disk.write_rate",
             )),

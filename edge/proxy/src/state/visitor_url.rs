@@ -2,6 +2,7 @@
 //! and `explain` all find them here, so that they mean the same cached responses.
 
 use std::borrow::Cow;
+use std::net::SocketAddr;
 
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Uri, header};
@@ -104,7 +105,17 @@ impl Edge {
         };
         let own = self.site_host.as_deref().filter(is_of_site);
         let usual = site.default_host.as_deref().or(own).or_else(|| site.first_host());
+        let usual = usual.or_else(|| self.find_own_host().filter(|_| site.config.default));
         usual.filter(|_| site.preserve_host || !site.config.default)
+    }
+
+    /// The host of `public_url`, or else a listener that only this machine reaches.
+    fn find_own_host(&self) -> Option<&str> {
+        let is_local =
+            |listen: &&str| listen.parse().is_ok_and(|it: SocketAddr| it.ip().is_loopback());
+        self.usual_host
+            .as_deref()
+            .or_else(|| self.authorities.first().map(String::as_str).filter(is_local))
     }
 }
 
