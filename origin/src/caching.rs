@@ -145,9 +145,10 @@ pub(crate) fn declare_shared(headers: &mut HeaderMap) {
 
 /// Appends `tags` to `Surrogate-Key`.
 pub(crate) fn add_tags(tags: &[String], headers: &mut HeaderMap) {
-    let existing = headers.get(SURROGATE_KEY).and_then(|value| value.to_str().ok());
+    let existing =
+        headers.get(SURROGATE_KEY).and_then(|value| str::from_utf8(value.as_bytes()).ok());
     let all: Vec<&str> = existing.into_iter().chain(tags.iter().map(String::as_str)).collect();
-    if let Ok(value) = HeaderValue::from_str(&all.join(" ")) {
+    if let Ok(value) = HeaderValue::from_bytes(all.join(" ").as_bytes()) {
         headers.insert(SURROGATE_KEY, value);
     }
 }

@@ -328,6 +328,6 @@ fn slash_location(target: &Target) -> HeaderValue {
     let query = target.raw.get(path.len()..).unwrap_or_default();
     let path = merge_slashes(path).unwrap_or_else(|| format!("{path}/"));
     // A request target is a valid header value, unless it has non-ASCII bytes.
-    HeaderValue::from_str(&format!("{path}{query}"))
+    HeaderValue::from_bytes(format!("{path}{query}").as_bytes())
         .unwrap_or_else(|_| HeaderValue::from_static("/"))
 }

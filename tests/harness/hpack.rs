@@ -16,7 +16,7 @@ const KNOWN: &str = ":authority :method=GET :method=POST :path=/ :path=/index.ht
 
 /// The Huffman code (RFC 7541, Appendix B) is canonical, so that lengths and order say all of it. Longer codes are
 /// of characters that answers do not have.
-const CODES: [(u32, &str); 10] = [
+const CODES: [(u32, &str); 12] = [
     (5, "012aceiost"),
     (6, " %-./3456789=A_bdfghlmnpru"),
     (7, ":BCDEFGHIJKLMNOPQRSTUVWYjkqvwxyz"),
@@ -27,6 +27,8 @@ const CODES: [(u32, &str); 10] = [
     (13, "\0$@[]~"),
     (14, "^}"),
     (15, "<`{"),
+    (19, "\\\u{c3}\u{d0}"),
+    (20, "\u{80}\u{82}\u{83}\u{a2}\u{b8}\u{c2}\u{e0}\u{e2}"),
 ];
 
 /// Appends a header as a literal, without Huffman coding (§6.2.2).
@@ -106,13 +108,13 @@ pub(crate) fn text(block: &mut &[u8], bits: u32) -> String {
     let length = number(block, bits);
     let (text, rest) = block.split_at(length);
     *block = rest;
-    if is_coded { decoded(text) } else { text.iter().copied().map(char::from).collect() }
+    String::from_utf8_lossy(&if is_coded { decoded(text) } else { text.to_vec() }).into_owned()
 }
 
-fn decoded(bytes: &[u8]) -> String {
+fn decoded(bytes: &[u8]) -> Vec<u8> {
     let mut bits =
         bytes.iter().flat_map(|byte| (0..8).rev().map(move |at| u32::from(byte >> at & 1)));
-    let mut text = String::new();
+    let mut text = Vec::new();
     loop {
         let (mut code, mut length, mut first) = (0, 0, 0);
         let found = CODES.iter().find_map(|(longer, characters)| {
@@ -122,11 +124,11 @@ fn decoded(bytes: &[u8]) -> String {
                 length += 1;
             }
             let found = characters.chars().nth(usize::try_from(code - first).unwrap());
-            first += u32::try_from(characters.len()).unwrap();
+            first += u32::try_from(characters.chars().count()).unwrap();
             found
         });
         match found {
-            Some(character) => text.push(character),
+            Some(character) => text.push(u8::try_from(character).unwrap()),
             None => {
                 assert!(length < 8, "after {text:?}: a character that answers do not have");
                 return text; // the rest are bits of the end

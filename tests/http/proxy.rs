@@ -2,6 +2,7 @@
 
 mod downloads;
 mod early_hints;
+mod exact_bytes;
 mod fast_path;
 mod forwarding;
 mod idle_connections;
@@ -10,6 +11,8 @@ mod limits;
 mod message_syntax;
 mod min_rate;
 mod origin_keepalive;
+#[cfg(target_os = "linux")]
+mod paused_uploads;
 mod private_requests;
 mod uploads;
 mod websockets;

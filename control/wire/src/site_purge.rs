@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use http::Uri;
 use http::uri::InvalidUri;
 use meridian_config::host_pattern::HostPattern;
+use percent_encoding::{AsciiSet, utf8_percent_encode};
 use serde_json::Value;
 
 use crate::purge::PurgeSpec;
@@ -68,7 +69,19 @@ pub fn find_host(selector: &Selector) -> Option<String> {
 /// If no request can have that URL.
 pub fn parse_url(url: &str) -> Result<Uri, InvalidUri> {
     let is_uri = url.starts_with('/') || url.contains("://");
-    if is_uri { url.parse() } else { format!("http://{url}").parse() }
+    parse_uri(&if is_uri { url.to_owned() } else { format!("http://{url}") })
+}
+
+/// Parses a URL or a path, after escaping what listeners escape in a request's target.
+///
+/// # Errors
+/// If no request can have that URL.
+pub fn parse_uri(text: &str) -> Result<Uri, InvalidUri> {
+    const IN_QUERY: &AsciiSet = &AsciiSet::EMPTY.add(b'"').add(b'<').add(b'>');
+    const IN_PATH: &AsciiSet = &IN_QUERY.add(b'`');
+    let (path, query) = text.split_at(text.find('?').unwrap_or(text.len()));
+    format!("{}{}", utf8_percent_encode(path, IN_PATH), utf8_percent_encode(query, IN_QUERY))
+        .parse()
 }
 
 /// The names in a purge for which no site has been found yet. A mistyped one would purge nothing,

@@ -62,7 +62,7 @@ fn strip_default_port(origin: &str) -> &str {
 
 fn join_names<'t>(names: impl Iterator<Item = &'t str>) -> HeaderValue {
     let text = names.collect::<Vec<_>>().join(", ");
-    HeaderValue::from_str(&text).unwrap_or_else(|_checked| HeaderValue::from_static(""))
+    HeaderValue::from_bytes(text.as_bytes()).unwrap_or_else(|_checked| HeaderValue::from_static(""))
 }
 
 /// Response headers to set, or to remove if the value is `None`.

@@ -26,7 +26,11 @@ impl Redirect {
     /// redirect all other URLs to one.
     pub fn location(&self, url: &RequestUrl<'_>) -> Option<HeaderValue> {
         let location = self.to.expand(url);
-        if is_same_url(&location, url) { None } else { HeaderValue::from_str(&location).ok() }
+        if is_same_url(&location, url) {
+            None
+        } else {
+            HeaderValue::from_bytes(location.as_bytes()).ok()
+        }
     }
 }
 

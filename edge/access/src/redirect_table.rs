@@ -58,7 +58,9 @@ impl RedirectTable {
         let query = url.query.filter(|_| matched_query.is_empty() && !to.contains('?'));
         let to = to.strip_suffix('?').filter(|path| !path.contains('?')).unwrap_or(to);
         let location = join_query(to, query) + fragment;
-        let value = HeaderValue::from_str(&location).ok().filter(|_| !is_same_url(&location, url));
+        let value = HeaderValue::from_bytes(location.as_bytes())
+            .ok()
+            .filter(|_| !is_same_url(&location, url));
         Some((*status, value?))
     }
 }

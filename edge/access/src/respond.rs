@@ -19,8 +19,10 @@ impl FixedResponse {
     pub fn new(config: &Config) -> Option<Self> {
         let status =
             StatusCode::from_u16(config.effective_status()?).unwrap_or(StatusCode::FORBIDDEN);
-        let media_type =
-            config.content_type.as_deref().and_then(|text| HeaderValue::from_str(text).ok());
+        let media_type = config
+            .content_type
+            .as_deref()
+            .and_then(|text| HeaderValue::from_bytes(text.as_bytes()).ok());
         let media_type =
             media_type.unwrap_or(HeaderValue::from_static("text/plain; charset=utf-8"));
         Some(Self {

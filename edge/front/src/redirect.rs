@@ -360,7 +360,7 @@ impl<'d> LocationSources<'d> {
 /// edge may disappear.
 fn build_redirect(edge: &str, path: &str) -> Result<ApiResponse, ApiError> {
     let location = format!("{edge}{}", utf8_percent_encode(path, ESCAPED));
-    let location = HeaderValue::try_from(location).map_err(|error| {
+    let location = HeaderValue::from_bytes(location.as_bytes()).map_err(|error| {
         ApiError::new(
             ErrorCode::BadRequest,
             format!("the target is not valid in a Location header: {error}"),

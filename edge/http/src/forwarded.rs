@@ -22,8 +22,11 @@ pub fn find_client_address(
     is_proxy: impl Fn(IpAddr) -> bool,
 ) -> Option<IpAddr> {
     let lines = headers.get_all(X_FORWARDED_FOR).iter().rev();
-    let members = lines.flat_map(|line| line.to_str().unwrap_or_default().rsplit(','));
-    members.map_while(|member| parse_address(member.trim())).find(|address| !is_proxy(*address))
+    // What a client has put before its address may be any bytes.
+    let members = lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','));
+    let mut addresses =
+        members.map_while(|member| parse_address(str::from_utf8(member).ok()?.trim()));
+    addresses.find(|address| !is_proxy(*address))
 }
 
 /// Parses an IP address. Some proxies append the port.

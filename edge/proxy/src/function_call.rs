@@ -6,7 +6,7 @@
 //!
 //! - [`headers`]: the headers that it sees and may change
 //! - [`invocation`]: the host calls that it makes while it runs
-//! - [`bodies`], [`decode`], [`tee`]: bodies that it passes on, reads or clones
+//! - [`bodies`], [`tee`]: bodies that it passes on or clones
 //! - [`response`]: builds the client's response, without the headers in [`body_headers`]
 //! - [`subrequest_plan`]: the server and cache key of a fetch
 //! - [`cache_api`]: its own cache entries
@@ -101,7 +101,7 @@ impl CallSetup<'_> {
         let authority = destination.authority(request.headers()).unwrap_or("localhost");
         let authority = if authority.is_empty() { "localhost" } else { authority }.to_owned();
         let target = destination.format_target();
-        let literal_target = destination.format_literal_target();
+        let literal_target = destination.format_literal_target(true);
         let sees_ranges = function.config.sees_ranges;
         let headers = ClientHeaders::take(&mut request, &authority, client, sees_ranges);
         access.credentials =

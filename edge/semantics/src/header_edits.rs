@@ -63,7 +63,7 @@ impl BrowserLifetime {
             0 => 0,
             lifetime => lifetime.saturating_add(age.as_secs()),
         };
-        HeaderValue::from_str(&format!("max-age={seconds}{}", self.others)).ok()
+        HeaderValue::from_bytes(format!("max-age={seconds}{}", self.others).as_bytes()).ok()
     }
 }
 

@@ -12,7 +12,9 @@ use meridian_config::origin_url::Transport;
 use meridian_edge_base::message::host::{
     normalize_authority, normalize_https_authority, without_port,
 };
-use meridian_edge_base::message::links::{LINK_HEADERS, Link, split_link, strip_origin};
+use meridian_edge_base::message::links::{
+    LINK_HEADERS, Link, read_link_header, split_link, strip_origin,
+};
 use meridian_edge_cache::store::key::list_dropped;
 use meridian_edge_upstream::server::Upstream;
 
@@ -35,15 +37,15 @@ pub fn rewrite_origin_links(
     let names = list_origin_names(site, scheme == "https", client_host);
     let is_origin = |is_https, authority: &str| names.contains(&Name::new(is_https, authority));
     for name in LINK_HEADERS {
-        let parts = headers.get(&name).and_then(|value| split_link(&name, value));
-        let Some([before, link, after]) = parts else { continue };
+        let Some(text) = headers.get(&name).map(read_link_header) else { continue };
+        let Some([before, link, after]) = split_link(&name, &text) else { continue };
         // An origin that insists on its own host would cause a redirect loop.
         let may_loop = matches!(*method, Method::GET | Method::HEAD)
             && name != header::CONTENT_LOCATION
             && !headers.contains_key(header::SET_COOKIE);
         let path = strip_origin(link, is_origin).filter(|path| !may_loop || path != request_target);
         let path = path.filter(|_| site.external_url().is_none());
-        let rewritten = path.map(|path| format!("{before}{path}{after}"));
+        let rewritten = path.map(|path| format!("{before}{path}{after}").into_bytes());
         if let Some(Ok(rewritten)) = rewritten.map(HeaderValue::try_from) {
             headers.insert(name, rewritten);
         }
@@ -142,13 +144,14 @@ pub fn restore_query<B>(
             || origins.any(|origin| is_origin_host(origin, authority))
     };
     let restored = response.headers().get(header::LOCATION).and_then(|value| {
-        let link = Link::parse(str::from_utf8(value.as_bytes()).ok()?)?;
+        let text = read_link_header(value);
+        let link = Link::parse(&text)?;
         let present = link.query.unwrap_or_default();
         let dropped = list_dropped(query, site.query_policy(matched), present);
         if dropped.is_empty() || !link.authority.is_none_or(is_internal) {
             return None;
         }
-        HeaderValue::try_from(link.add_parameters(&dropped)?).ok()
+        HeaderValue::from_bytes(link.add_parameters(&dropped)?.as_bytes()).ok()
     });
     if let Some(restored) = restored {
         response.headers_mut().insert(header::LOCATION, restored);

@@ -20,7 +20,7 @@
 //!
 //! So `/a` shares nothing with `/b`, nor with other URLs that are rewritten to it. The host is empty
 //! without `preserve_host`. If the origin learns [another host](crate::forwarded_host) than usual, the
-//! scheme has a label `;host=`. Keys are on disks and cross hops: their format must not change.
+//! scheme has a label `;host=`. Unusual escapes, as in `%2f`, add `;escapes=`. Keys are on disks and cross hops: their format must not change.
 //!
 //! # Who shares it
 //! The clients with the same key, unless the rules for the last URL have `bypass`. But a page's
@@ -53,8 +53,8 @@ use meridian_edge_base::message::proxy_headers::PublicUrl;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_cache::purge::client_targets::ClientTargets;
 use meridian_edge_cache::store::key::{
-    CacheKey, KeyParts, add_client_targets, add_forwarded_host, add_function_key, add_public_url,
-    resource, widen_to_path, write_key_with,
+    CacheKey, KeyParts, add_client_targets, add_escapes, add_forwarded_host, add_function_key,
+    add_public_url, resource, widen_to_path, write_key_with,
 };
 use meridian_edge_semantics::identity::{Credentials as _, is_credential_header};
 use meridian_edge_upstream::s3::object_path::fold_path;
@@ -249,6 +249,12 @@ impl Plan {
             write_parts(out, site, &parts, None, input.headers, self.rules);
         }
         add_client_targets(out, self.client_targets.as_deref());
+        // Buckets and directories decode every spelling alike.
+        if let Some(literal) = input.destination.format_literal_target(false)
+            && !origins().all(|origin| origin.has_only_files())
+        {
+            add_escapes(out, &literal, site.query_policy(self.rules));
+        }
         let KeyInput { scheme, host: authority, public_url, .. } = *input;
         if let Some(host) = (ClientHosts { scheme, authority, public_url }).find_unusual(site) {
             add_forwarded_host(out, &host);

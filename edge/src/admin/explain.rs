@@ -250,8 +250,9 @@ fn explain_variant(
     let head = stored.head();
     let surrogate = stored.surrogate();
     let headers = head.headers.to_map();
-    let header_text =
-        |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
+    let header_text = |name: &str| {
+        headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
+    };
     let ttl = head.ttl(now);
     let state = edge.store.purge_state(key, stored);
     let is_purged = matches!(state, PurgeState::Purged);

@@ -16,6 +16,7 @@ use meridian_control_node::sys;
 use meridian_control_node::tokens::Denied;
 use meridian_control_wire::edge_admin::{BreakerRequest, BreakerView, StoreView, StoredReceipt};
 use meridian_control_wire::seed::{SeedOutcome, SeedUrl};
+use meridian_control_wire::site_purge::parse_uri;
 use meridian_control_wire::uncounted::UncountedMark;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_cache::store::{CacheObject, key};
@@ -362,7 +363,7 @@ pub(super) fn add_header(headers: &mut HeaderMap, value: &str) -> Result<(), Str
         .ok_or_else(|| format!("header = {value:?}: must be \"Name: value\""))?;
     let invalid_name = |_| format!("header = {name:?}: must be a header name");
     let name = header::HeaderName::try_from(name.trim()).map_err(invalid_name)?;
-    let value = HeaderValue::from_str(value.trim())
+    let value = HeaderValue::from_bytes(value.trim().as_bytes())
         .map_err(|_invalid| format!("header {name}: the value must not have control characters"))?;
     headers.try_append(name, value).map(drop).map_err(|_full| "too many headers".to_owned())
 }
@@ -370,7 +371,7 @@ pub(super) fn add_header(headers: &mut HeaderMap, value: &str) -> Result<(), Str
 /// Parses a URL, or a path of the default site, as given by an operator.
 pub(super) fn parse_target(url: &str) -> Result<Uri, String> {
     let is_absolute = url.starts_with('/') || url.contains("://");
-    let target = if is_absolute { url.parse() } else { format!("/{url}").parse() };
+    let target = if is_absolute { parse_uri(url) } else { parse_uri(&format!("/{url}")) };
     target.map_err(|error| format!("url = {url:?}: {error}"))
 }
 

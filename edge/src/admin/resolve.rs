@@ -7,6 +7,7 @@ use http::{HeaderMap, Method, Uri};
 use meridian_control_wire::explain::ExplainedFunction;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::host;
+use meridian_edge_base::message::links::read_link_header;
 use meridian_edge_base::message::proxy_headers::PublicUrl;
 use meridian_edge_cache::disk::{Disk, LoadedVariants};
 use meridian_edge_cache::store::CacheObject;
@@ -208,7 +209,7 @@ fn find_redirect_location(
     let target = &Destination::resolve(target);
     let url = evaluate::request_url(scheme, target, headers);
     let (_, location) = site.find_redirect(matched, &url)?;
-    location.to_str().ok().map(str::to_owned)
+    Some(read_link_header(&location))
 }
 
 /// Points `probe` at the URL that the site's function last fetched for it, if any. Returns the site

@@ -119,7 +119,7 @@ impl SiteModel {
 }
 
 fn build_headers(content_type: Option<&HeaderValue>, directives: Option<&str>) -> HeaderMap {
-    let value = directives.and_then(|text| HeaderValue::from_str(text).ok());
+    let value = directives.and_then(|text| HeaderValue::from_bytes(text.as_bytes()).ok());
     let cache_control = value.map(|value| (CACHE_CONTROL, value));
     let content_type = content_type.map(|value| (CONTENT_TYPE, value.clone()));
     let etag = (ETAG, HeaderValue::from_static("\"1\""));

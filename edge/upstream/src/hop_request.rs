@@ -120,7 +120,7 @@ impl HopRequest {
             (CLIENT, client.as_deref()),
         ];
         for (name, text) in texts {
-            if let Some(Ok(value)) = text.map(HeaderValue::from_str) {
+            if let Some(Ok(value)) = text.map(|text| HeaderValue::from_bytes(text.as_bytes())) {
                 headers.extend([(name, value)]);
             }
         }

@@ -188,10 +188,9 @@ impl ShieldProtocol {
         if !self.accepts_secret(secret) {
             return None;
         }
-        let list = headers.get(X_FORWARDED_FOR)?.to_str().ok()?;
-        let (before, last) = list.rsplit_once(',').map_or((None, list), |(a, b)| (Some(a), b));
-        let client = last.trim().parse().ok()?;
-        match before.map(HeaderValue::from_str) {
+        let mut parts = headers.get(X_FORWARDED_FOR)?.as_bytes().rsplitn(2, |byte| *byte == b',');
+        let client = str::from_utf8(parts.next()?).ok()?.trim().parse().ok()?;
+        match parts.next().map(HeaderValue::from_bytes) {
             Some(Ok(before)) => drop(headers.insert(X_FORWARDED_FOR, before)),
             Some(Err(_)) | None => drop(headers.remove(X_FORWARDED_FOR)),
         }

@@ -1,17 +1,35 @@
 //! Decides which parameters of a query are in the cache key, and in which order.
 
 use std::borrow::Cow;
+use std::fmt::Write as _;
 
 use meridian_config::query::Query;
 use percent_encoding::percent_decode_str;
 
-use crate::target::normalise;
+use crate::target::{list_odd_escapes, normalise};
 
 /// Appends the normalised parameters of `query` that are in the key, after a `?`.
 pub fn write_query(out: &mut String, query: &str, rules: &Query) {
+    write_keyed(out, query, rules, normalise);
+}
+
+/// Appends a label by which the key of `target` differs from that of its normalised form, if it does.
+pub fn write_escapes(out: &mut String, target: &str, rules: &Query) {
+    let (path, query) = target.split_once('?').unzip();
+    let mut keyed = path.unwrap_or(target).to_owned();
+    if let Some(query) = query {
+        write_keyed(&mut keyed, query, rules, String::push_str);
+    }
+    for (n, (offset, digits)) in list_odd_escapes(&keyed).enumerate() {
+        let separator = if n == 0 { ";escapes=" } else { "," };
+        let _written = write!(out, "{separator}{offset}%{digits}");
+    }
+}
+
+fn write_keyed(out: &mut String, query: &str, rules: &Query, write: impl Fn(&mut String, &str)) {
     if rules.keep.is_none() && rules.drop.is_empty() && !rules.sort {
         out.push('?');
-        normalise(out, query);
+        write(out, query);
         return;
     }
     // Compares decoded names, as the origin does: `%69d` is `id`.
@@ -24,7 +42,7 @@ pub fn write_query(out: &mut String, query: &str, rules: &Query) {
     }
     for (n, (_, parameter)) in parameters.into_iter().enumerate() {
         out.push(if n == 0 { '?' } else { '&' });
-        normalise(out, parameter);
+        write(out, parameter);
     }
 }
 

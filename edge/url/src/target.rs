@@ -1,7 +1,7 @@
 //! Normalises paths and queries, so that equivalent ones have one spelling (RFC 3986 §6.2.2).
 //!
-//! Cache keys and upstream requests both use this spelling. Two targets with one key therefore look
-//! the same to the origin, and no client can cache one target's response under another.
+//! Rules and purges use this spelling. An origin gets the client's own escapes, which it may have
+//! signed, so a cache key also has those that differ ([`list_odd_escapes`]).
 //!
 //! - Percent-encodings of unreserved characters are decoded, others are written in upper case;
 //!   non-ASCII text is encoded (RFC 3987 §3.1), and so is `"`, which some routes to an edge escape
@@ -99,6 +99,20 @@ pub fn normalise(out: &mut String, text: &str) {
         }
     }
     push_escaped(out, rest);
+}
+
+/// The escapes in `text` that are in lower case or needless, as the offset of each and its two digits.
+pub fn list_odd_escapes(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    memchr_iter(b'%', text.as_bytes()).filter_map(|at| {
+        let digits = text.get(at + 1..at + 3)?;
+        let is_odd = is_unreserved(decode_hex(digits)?) || digits.contains(char::is_lowercase);
+        is_odd.then_some((at, digits))
+    })
+}
+
+/// Appends `text` with its own percent-encodings, and encodes only what [`normalise`] encodes.
+pub fn write_literal(out: &mut String, text: &str) {
+    push_escaped(out, &text.replace('"', "%22"));
 }
 
 fn push_escaped(out: &mut String, text: &str) {

@@ -93,7 +93,8 @@ async fn targets_with_one_cache_key_reach_one_edge() {
             }
         }
     }
-    assert_eq!(origin.all_requests().len(), 2 * pages, "{:?}", origin.all_requests());
+    // The origin gets `%31` as it was written, so that spelling has its own response.
+    assert_eq!(origin.all_requests().len(), 3 * pages, "{:?}", origin.all_requests());
 }
 
 #[tokio::test]

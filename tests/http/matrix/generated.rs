@@ -5,13 +5,13 @@ use rand::{RngExt, SeedableRng};
 
 use crate::matrix::exchange::{Exchange, FORM, Message, Row, make_body};
 
-const ROWS: usize = 6;
+const ROWS: usize = 10;
 
-const TARGET_PARTS: [&str; 20] = [
+const TARGET_PARTS: [&str; 27] = [
     "a", "Z", "0", "-", "~", "\"", "<", ">", "`", "{", "}", "|", "^", "[", "]", "'", ":", "+",
-    "%20", "%C3%A9",
+    "%20", "%C3%A9", "%c3%a9", "%7E", "%7e", "%2f", "%2F", "%3a", "%25",
 ];
-const VALUE_PARTS: [&str; 10] = ["a", "Z", "0", "a b", ",", ";", "=", "\"", "{}", "%"];
+const VALUE_PARTS: [&str; 12] = ["Â", "₂", "a", "Z", "0", "a b", ",", ";", "=", "\"", "{}", "%"];
 /// Around the sizes of frames, windows and buffers.
 const BODY_SIZES: [usize; 8] = [1, 2, 1_000, 16_383, 16_384, 16_385, 65_535, 65_537];
 

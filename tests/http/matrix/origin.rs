@@ -223,7 +223,10 @@ fn list_headers(map: &HeaderMap) -> Headers {
 fn build_map(headers: &[(String, String)]) -> HeaderMap {
     let mut map = HeaderMap::new();
     for (name, value) in headers {
-        map.append(name.parse::<HeaderName>().unwrap(), value.parse::<HeaderValue>().unwrap());
+        map.append(
+            name.parse::<HeaderName>().unwrap(),
+            HeaderValue::from_bytes(value.as_bytes()).unwrap(),
+        );
     }
     map
 }

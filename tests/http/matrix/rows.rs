@@ -83,7 +83,7 @@ fn list_targets() -> Vec<Row> {
             "kept in a target",
             [target("GET /$ID/{|}^[%20]?[|]^'", "GET /$ID/{|}^[%20]?[|]^'")],
         ),
-        Row::new("escapes for the cache", [target("GET /$ID/?f=a%2fb%7E", "GET /$ID/?f=a%2Fb~")]),
+        Row::new("escapes for the cache", [target("GET /$ID/?f=a%2fb%7E", "GET /$ID/?f=a%2fb%7E")]),
         Row::new(
             "escapes in a DELETE",
             [target("DELETE /$ID/%c3%a4%7E?f=a%2fb%7E", "DELETE /$ID/%c3%a4%7E?f=a%2fb%7E")],

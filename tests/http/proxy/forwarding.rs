@@ -37,7 +37,7 @@ async fn the_edge_identifies_the_client_to_the_origin() {
         ("accept", "text/html"),
     ];
     let reply = Client::get_with(&format!("{}/a?x=%2f", edge.url()), &fields).await;
-    let seen = &origin.requests("/a?x=%2F")[0];
+    let seen = &origin.requests("/a?x=%2f")[0];
     let rows: [(&str, Option<&str>); 13] = [
         ("host", Some(&origin.address())),
         ("x-forwarded-for", Some("127.0.0.1")),

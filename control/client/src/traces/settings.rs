@@ -204,7 +204,9 @@ fn default_headers(endpoint: &Endpoint, process: &ProcessInfo<'_>) -> HeaderMap 
 /// Inserts a header as sensitive, so that no log shows it. `false`: it is not a valid header.
 fn insert_header(headers: &mut HeaderMap, name: &str, value: &str) -> bool {
     let name = HeaderName::from_bytes(name.as_bytes()).ok();
-    let Some((name, mut value)) = name.zip(HeaderValue::from_str(value).ok()) else { return false };
+    let Some((name, mut value)) = name.zip(HeaderValue::from_bytes(value.as_bytes()).ok()) else {
+        return false;
+    };
     value.set_sensitive(true);
     headers.insert(name, value);
     true

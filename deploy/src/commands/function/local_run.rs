@@ -96,7 +96,7 @@ fn build_call(args: &FunctionTestArgs) -> Result<FunctionRequest, CommandError> 
 
 fn parse_header(header: &str) -> Option<(HeaderName, HeaderValue)> {
     let (name, value) = header.split_once(':')?;
-    Some((name.trim().parse().ok()?, value.trim().parse().ok()?))
+    Some((name.trim().parse().ok()?, value.trim().as_bytes().try_into().ok()?))
 }
 
 /// The function's host environment, which stands in for an edge and its cache.

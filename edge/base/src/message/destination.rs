@@ -1,13 +1,13 @@
 //! The normalised URL of a request.
 //!
 //! Rules, access control, auth services, functions, the cache key and the origin take a
-//! [`Destination`], so all of them see the same URL. Only signatures, logs and the escapes of an
-//! unshared request use the raw target that the client sent.
+//! [`Destination`], so all of them see the same URL. Only signatures, logs and the escapes that
+//! the origin gets come from the raw target that the client sent.
 
 use std::borrow::Cow;
 
 use http::{HeaderMap, Uri};
-use meridian_edge_url::target::{normalise, write_path};
+use meridian_edge_url::target::{list_odd_escapes, normalise, write_literal, write_path};
 
 use crate::message::host;
 use crate::message::unkeyed_input::is_ambiguous;
@@ -65,7 +65,7 @@ impl<'a> Destination<'a> {
         !self.is_plain && is_ambiguous(self.uri.path())
     }
 
-    /// The path and query that origins, auth services and functions get.
+    /// The path and query that auth services and functions get.
     pub fn format_target(&self) -> String {
         let mut target = String::with_capacity(64);
         target.push_str(&self.path);
@@ -77,27 +77,38 @@ impl<'a> Destination<'a> {
     }
 
     /// Like [`Self::format_target`], with the client's escapes, which an origin may have signed.
-    /// `None`: it has none.
+    /// `None`: they are the normal ones.
     ///
-    /// A path keeps them only if it differs by the case of hex digits or by `%7E`. An origin that
-    /// routes before it decodes would not read `/%70ublic` as the rules did.
-    pub fn format_literal_target(&self) -> Option<String> {
-        if !self.uri.path_and_query()?.as_str().contains('%') {
+    /// If `has_path_rules`, the path keeps them only if it differs by the case of hex digits or by
+    /// `%7E`. An origin that routes before it decodes would not read `/%70ublic` as the rules did.
+    #[inline]
+    pub fn format_literal_target(&self, has_path_rules: bool) -> Option<String> {
+        if self.is_plain && self.query().is_none() {
             return None;
         }
-        let sent = self.uri.path();
-        let is_same =
-            sent.to_ascii_uppercase().replace("%7E", "~").eq_ignore_ascii_case(&self.path);
-        let mut target =
-            String::from(if is_same && !self.is_ambiguous() { sent } else { self.path() });
-        let Some(query) = self.query() else { return Some(target) };
-        target.push('?');
-        if query.is_ascii() && !query.contains('"') {
-            target.push_str(query);
-        } else {
-            normalise(&mut target, query);
+        list_odd_escapes(self.uri.path_and_query()?.as_str()).next()?;
+        let mut target = self.format_literal_path(has_path_rules);
+        if let Some(query) = self.query() {
+            target.push('?');
+            write_literal(&mut target, query);
         }
         Some(target)
+    }
+
+    fn format_literal_path(&self, has_path_rules: bool) -> String {
+        let mut literal = String::new();
+        write_literal(&mut literal, self.uri.path());
+        let mut with_dot_segments = String::new();
+        normalise(&mut with_dot_segments, &literal);
+        let has_escaped_name =
+            || !literal.to_ascii_uppercase().replace("%7E", "~").eq_ignore_ascii_case(&self.path);
+        if with_dot_segments != self.path
+            || self.is_ambiguous()
+            || has_path_rules && has_escaped_name()
+        {
+            return self.path().to_owned();
+        }
+        literal
     }
 
     /// The URL with another path and query at the same host. `None`: `target` is invalid.
@@ -143,7 +154,7 @@ mod tests {
         fn a_literal_target_is_the_same_url(target in r"(/|\.|a|\?|%2[eEfF]|%7[3eE]|~|ä){0,12}") {
             let Ok(uri) = format!("/{target}").parse::<Uri>() else { return Ok(()) };
             let destination = Destination::resolve(&uri);
-            let Some(literal) = destination.format_literal_target() else { return Ok(()) };
+            let Some(literal) = destination.format_literal_target(false) else { return Ok(()) };
             let literal: Uri = literal.parse().unwrap();
             let forwarded = Destination::resolve(&literal);
             prop_assert_eq!(forwarded.format_target(), destination.format_target());

@@ -16,11 +16,11 @@ pub const UPSTREAM_CACHE_STATUS_VAR: &str = "{$upstream_cache_status}";
 pub type CacheStatusValues = [&'static str; 2];
 
 fn expand_template(value: &HeaderValue, [status, nginx_status]: CacheStatusValues) -> HeaderValue {
-    let text = value.to_str().ok().filter(|text| text.contains("{$"));
+    let text = str::from_utf8(value.as_bytes()).ok().filter(|text| text.contains("{$"));
     let text = text.map(|text| {
         text.replace(CACHE_STATUS_VAR, status).replace(UPSTREAM_CACHE_STATUS_VAR, nginx_status)
     });
-    text.and_then(|text| text.try_into().ok()).unwrap_or_else(|| value.clone())
+    text.and_then(|text| text.into_bytes().try_into().ok()).unwrap_or_else(|| value.clone())
 }
 
 /// An edit operation on one header.

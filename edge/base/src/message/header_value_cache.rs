@@ -110,7 +110,7 @@ pub fn with_cache_status<T>(
     let format = || {
         let mut text = String::with_capacity(128);
         write!(text, "{status}").ok()?;
-        HeaderValue::from_str(&text).ok()
+        HeaderValue::from_bytes(text.as_bytes()).ok()
     };
     let Some(ttl) = status.ttl else { return with_forward_status(status, format, read) };
     let plain = CacheStatus { cache: status.cache, ttl: status.ttl, ..CacheStatus::default() };

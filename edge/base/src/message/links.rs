@@ -7,6 +7,7 @@ use http::header::{self, HeaderName, HeaderValue};
 use meridian_edge_access::target::split_query;
 use meridian_edge_semantics::authority::is_authority;
 use meridian_edge_url::target::write_target;
+use percent_encoding::percent_encode_byte;
 
 /// The headers whose links the edge adjusts for clients.
 pub const LINK_HEADERS: [HeaderName; 3] =
@@ -114,9 +115,18 @@ pub fn normalise_target(target: &str) -> String {
     normalised
 }
 
+/// The text of one of [`LINK_HEADERS`]. Bytes that are not UTF-8 are escaped, as browsers do.
+pub fn read_link_header(value: &HeaderValue) -> String {
+    let mut text = String::with_capacity(value.len());
+    for chunk in value.as_bytes().utf8_chunks() {
+        text.push_str(chunk.valid());
+        text.extend(chunk.invalid().iter().copied().map(percent_encode_byte));
+    }
+    text
+}
+
 /// The text before the link, the link, and the text after it, in one of [`LINK_HEADERS`].
-pub fn split_link<'v>(name: &HeaderName, value: &'v HeaderValue) -> Option<[&'v str; 3]> {
-    let text = str::from_utf8(value.as_bytes()).ok()?;
+pub fn split_link<'v>(name: &HeaderName, text: &'v str) -> Option<[&'v str; 3]> {
     let start = if *name == header::REFRESH { find_refresh_url(text)? } else { 0 };
     let (before, rest) = text.split_at_checked(start)?;
     let quote = before.chars().next_back().filter(|last| matches!(last, '"' | '\''));

@@ -3,9 +3,9 @@
 //! follows ([`ClientTargets`]).
 //!
 //! # Invariants
-//! - Targets that RFC 3986 §6.2.2 calls equivalent have one key. Upstream gets the same normalised
-//!   target as the key (`meridian_edge_url::target`), so that a response is never stored under a
-//!   target that did not produce it.
+//! - Targets that RFC 3986 §6.2.2 calls equivalent have one [`Resource`], so a purge covers them all.
+//! - The key has the escapes that upstream gets, so that a response is never stored under a target
+//!   that did not produce it.
 //! - Parts cannot be confused: they are separated by bytes that no target contains.
 
 use std::borrow::Borrow;
@@ -18,7 +18,7 @@ use memchr::memchr;
 use meridian_config::query::Query;
 use meridian_edge_base::message::host::normalize_authority;
 use meridian_edge_base::message::proxy_headers::PublicUrl;
-use meridian_edge_url::key_query::{is_keyed, parameter_name, write_query};
+use meridian_edge_url::key_query::{is_keyed, parameter_name, write_escapes, write_query};
 use meridian_edge_url::target::normalise;
 
 use crate::purge::client_targets::ClientTargets;
@@ -221,6 +221,14 @@ pub fn widen_to_path(key: &str) -> String {
     let mut wide = format!("{site} {} ", split_at_space(rest).0);
     wide.extend(resource(key).split_targets().flat_map(|target| [" ", target.path(), "?#"]));
     wide
+}
+
+/// Adds the unusual escapes of `target` to the part of the key that purges ignore. Call it before
+/// [`add_function_key`].
+pub fn add_escapes(key: &mut String, target: &str, rules: &Query) {
+    let mut label = String::new();
+    write_escapes(&mut label, target, rules);
+    add_to_scheme(key, &label, "");
 }
 
 /// Adds a host to the part of the key that purges ignore. Call it before [`add_function_key`].

@@ -157,8 +157,8 @@ fn append_to_list(headers: &mut HeaderMap, name: HeaderName, member: &HeaderValu
     match headers.entry(name) {
         Entry::Vacant(entry) => drop(entry.insert(member.clone())),
         Entry::Occupied(mut entry) => {
-            let lines = entry.iter().chain([member]).filter_map(|line| line.to_str().ok());
-            let list = HeaderValue::try_from(lines.collect::<Vec<_>>().join(", "));
+            let lines = entry.iter().chain([member]).map(HeaderValue::as_bytes);
+            let list = HeaderValue::try_from(lines.collect::<Vec<_>>().join(&b", "[..]));
             entry.insert(list.unwrap_or_else(|_invalid| member.clone()));
         }
     }

@@ -132,9 +132,9 @@ impl AuthCheck {
             ("x-forwarded-for", &address),
             ("x-real-ip", &address),
         ];
-        let forwarded = forwarded
-            .into_iter()
-            .filter_map(|(name, value)| Some((HeaderName::from_static(name), value.parse().ok()?)));
+        let forwarded = forwarded.into_iter().filter_map(|(name, value)| {
+            Some((HeaderName::from_static(name), value.as_bytes().try_into().ok()?))
+        });
         // An identity is from an earlier check, and cookies are joined below.
         let sent = client_headers.iter().filter(|(name, _)| {
             is_sent(name) && !site.auth.is_identity_header(name) && *name != header::COOKIE

@@ -10,7 +10,9 @@ use http::header::{self, HeaderMap, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Uri};
 use meridian_edge_access::target::RequestUrl;
 use meridian_edge_base::message::destination::Destination;
-use meridian_edge_base::message::links::{LINK_HEADERS, Link, normalise_target, split_link};
+use meridian_edge_base::message::links::{
+    LINK_HEADERS, Link, normalise_target, read_link_header, split_link,
+};
 use meridian_edge_base::message::proxy_headers::PublicUrl;
 use meridian_edge_site::evaluate;
 use meridian_edge_site::origin_links::is_site_host;
@@ -69,9 +71,10 @@ impl LinkMap {
         let method = if keeps_method { self.method.clone() } else { Method::GET };
         for name in LINK_HEADERS {
             let mapped = response.headers().get(&name).and_then(|value| {
-                let [before, link, after] = split_link(&name, value)?;
+                let text = read_link_header(value);
+                let [before, link, after] = split_link(&name, &text)?;
                 let link = self.map_link(site, &method, link)?;
-                HeaderValue::try_from(format!("{before}{link}{after}")).ok()
+                HeaderValue::from_bytes(format!("{before}{link}{after}").as_bytes()).ok()
             });
             if let Some(mapped) = mapped {
                 response.headers_mut().insert(name, mapped);

@@ -138,7 +138,7 @@ impl Rejection {
     fn unauthorized(&self, detail: &str) -> AccessDecision {
         let status = StatusCode::UNAUTHORIZED;
         let mut response = respond::problem(&self.method, status, "unauthorized", detail);
-        let challenge = HeaderValue::from_str(&self.challenge).ok();
+        let challenge = HeaderValue::from_bytes(self.challenge.as_bytes()).ok();
         let challenge = challenge.unwrap_or(HeaderValue::from_static("Basic"));
         response.headers_mut().insert(WWW_AUTHENTICATE, challenge);
         self.respond(Outcome::Denied, response)

@@ -89,6 +89,6 @@ impl SignedLink {
         let covered = resolved.strip_prefix(mount).filter(is_covered);
         let signed =
             covered.map(|target| format!("{mount}{}", add_signature(&self.signature, target)));
-        link.replace_target(&signed.unwrap_or(resolved)).try_into().ok()
+        link.replace_target(&signed.unwrap_or(resolved)).into_bytes().try_into().ok()
     }
 }

@@ -115,7 +115,7 @@ impl ClientRequest {
             facts: mem::replace(&mut state.facts, RequestFacts::NONE),
             method,
             target: destination.format_target(),
-            literal_target: destination.format_literal_target().map(Box::from),
+            literal_target: destination.format_literal_target(false).map(Box::from),
             headers,
             kinds,
             authority,
@@ -146,7 +146,7 @@ impl ClientRequest {
             facts: RequestFacts { plan, visitor, ..RequestFacts::NONE },
             method: Method::GET,
             target: self.target.clone(),
-            literal_target: None,
+            literal_target: self.literal_target.clone(),
             kinds: HeaderKinds::classify(&headers),
             headers,
             authority: self.authority.clone(),
@@ -174,7 +174,6 @@ impl ClientRequest {
     pub(crate) fn to_background(&self, headers: HeaderMap, now: Instant) -> Self {
         let mut request = self.to_stranger(Plan::EMPTY, headers, now);
         request.facts.clone_from(&self.facts);
-        request.literal_target.clone_from(&self.literal_target);
         request.version = self.version;
         request.address = self.address;
         request.trusted = self.trusted;
@@ -188,9 +187,18 @@ impl ClientRequest {
         Uri::builder()
             .scheme("http")
             .authority(authority)
-            .path_and_query(self.target.as_str())
+            .path_and_query(self.literal_target.as_deref().unwrap_or(&self.target))
             .build()
             .ok()
+    }
+
+    /// The path and query with the escapes that an origin of `site` gets.
+    pub(crate) fn format_sent_target(&self, site: &Site) -> Cow<'_, str> {
+        let url = self.literal_target.as_deref().and_then(|target| target.parse::<Uri>().ok());
+        let has_rules = !site.rules.is_empty() || site.function.is_some();
+        let literal =
+            url.and_then(|url| Destination::resolve(&url).format_literal_target(has_rules));
+        literal.map_or(Cow::Borrowed(&self.target), Cow::Owned)
     }
 
     /// The cache key inputs for this request, if it were for `destination`.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use http::{HeaderMap, Response, StatusCode, header};
 use meridian_config::tracking::is_session_cookie;
 use meridian_edge_base::message::cookies::list_cookies;
+use meridian_edge_base::message::links::read_link_header;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::header_lines::HeaderFormat as _;
 use meridian_edge_cache::store::not_stored::NotStoredEntry;
@@ -91,13 +92,13 @@ fn record_reason(
 }
 
 /// As much of `Location` as reports may show. The redirect of one client may have a secret.
-fn read_location<'h>(fetch: &Fetch, reason: NotStored, headers: &'h HeaderMap) -> Option<&'h str> {
-    let location = headers.get(header::LOCATION)?.to_str().ok()?;
+fn read_location(fetch: &Fetch, reason: NotStored, headers: &HeaderMap) -> Option<String> {
+    let location = read_link_header(headers.get(header::LOCATION)?);
     if location.len() > MAX_LOCATION || !fetch.context.identity().is_empty() {
         return None;
     }
     if matches!(reason.classify(), Obstacle::Status | Obstacle::NoTtl) {
         return Some(location);
     }
-    location.split(['?', ';', '#']).next() // top lists have its path anyway
+    location.split(['?', ';', '#']).next().map(str::to_owned) // top lists have its path anyway
 }

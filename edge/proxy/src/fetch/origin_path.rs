@@ -10,7 +10,9 @@ use http::header::{Entry, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, Response};
 use meridian_edge_access::target::split_query;
 use meridian_edge_base::error::FetchError;
-use meridian_edge_base::message::links::{LINK_HEADERS, Link, normalise_target, split_link};
+use meridian_edge_base::message::links::{
+    LINK_HEADERS, Link, normalise_target, read_link_header, split_link,
+};
 use meridian_edge_base::message::unkeyed_input::is_ambiguous;
 use meridian_edge_site::origin_links::{is_origin_host, is_site_host};
 use meridian_edge_site::routes::{Route, route_target, split_url};
@@ -84,9 +86,12 @@ impl<'a> OriginPath<'a> {
     pub(super) fn map_links(&self, target: &str, headers: &mut HeaderMap) {
         for name in LINK_HEADERS {
             let mapped = headers.get(&name).and_then(|value| {
-                let [before, link, after] = split_link(&name, value)?;
-                HeaderValue::try_from(format!("{before}{}{after}", self.map_link(target, link)?))
-                    .ok()
+                let text = read_link_header(value);
+                let [before, link, after] = split_link(&name, &text)?;
+                HeaderValue::from_bytes(
+                    format!("{before}{}{after}", self.map_link(target, link)?).as_bytes(),
+                )
+                .ok()
             });
             if let Some(mapped) = mapped {
                 headers.insert(name, mapped);

@@ -42,12 +42,14 @@ pub(crate) fn filter_entry_headers(mut headers: HeaderMap) -> Result<HeaderMap, 
 fn quote_private_cookie(headers: &mut HeaderMap) {
     let lines = headers.iter_mut().filter(|(name, _)| **name == CACHE_CONTROL);
     for (_, line) in lines {
-        let Ok(text) = line.to_str() else { continue };
+        let Ok(text) = str::from_utf8(line.as_bytes()) else { continue };
         let directives = text.split(',').map(|directive| {
             let is_unquoted = directive.trim().eq_ignore_ascii_case("private=set-cookie");
             if is_unquoted { "private=\"Set-Cookie\"" } else { directive }
         });
-        if let Ok(quoted) = HeaderValue::from_str(&directives.collect::<Vec<_>>().join(",")) {
+        if let Ok(quoted) =
+            HeaderValue::from_bytes(directives.collect::<Vec<_>>().join(",").as_bytes())
+        {
             *line = quoted;
         }
     }

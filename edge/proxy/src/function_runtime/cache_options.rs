@@ -187,7 +187,7 @@ fn parse_tags(value: &Value) -> Option<HeaderValue> {
         .as_array()?
         .iter()
         .map(|tag| normalize_tag(tag.as_str()?).ok().filter(|tag| !tag.contains(',')));
-    HeaderValue::try_from(tags.collect::<Option<Vec<_>>>()?.join(",")).ok()
+    HeaderValue::from_bytes(tags.collect::<Option<Vec<_>>>()?.join(",").as_bytes()).ok()
 }
 
 #[cfg(test)]

@@ -208,8 +208,12 @@ async fn send_change(core: &Core, parent: &Arc<Upstream>, change: &Change) -> Op
         .as_ref()?
         .write_request(&HopRequest::for_message(HopKind::Invalidation, &change.site), &mut lines);
     lines.push(&UNCOUNTED, &COUNTED_BY_PEER);
-    lines
-        .extend(change.keys.iter().filter_map(|key| Some((KEY, HeaderValue::try_from(key).ok()?))));
+    lines.extend(
+        change
+            .keys
+            .iter()
+            .filter_map(|key| Some((KEY, HeaderValue::from_bytes(key.as_bytes()).ok()?))),
+    );
     lines.extend(change.groups.iter().map(|groups| (CACHE_GROUP_INVALIDATION, groups.clone())));
     let request = OriginRequest { method: Method::OPTIONS, ..OriginRequest::get("*", lines) };
     // Past the breaker: a parent that is about to recover must not keep the old response.

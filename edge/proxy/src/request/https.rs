@@ -138,7 +138,7 @@ fn https_url(port: u16, request: &Request<ClientBody>) -> Option<HeaderValue> {
         443 => format!("https://{host}{target}"),
         port => format!("https://{host}:{port}{target}"),
     };
-    HeaderValue::from_str(&url).ok()
+    HeaderValue::from_bytes(url.as_bytes()).ok()
 }
 
 /// Builds the redirect to HTTPS. Browsers do not cache it: `hsts` serves that purpose, and it

@@ -38,10 +38,13 @@ pub(super) fn apply_site_alias<B>(
     replace_authority(request, alias);
     // Applications compare these with `Host`. Any other site stays foreign.
     for name in [ORIGIN, REFERER] {
-        let url = request.headers().get(&name).and_then(|value| value.to_str().ok());
+        let url =
+            request.headers().get(&name).and_then(|value| str::from_utf8(value.as_bytes()).ok());
         let path = url.and_then(|url| url.strip_prefix(&own_url));
         let path = path.filter(|path| path.is_empty() || path.starts_with('/'));
-        if let Some(Ok(url)) = path.map(|it| HeaderValue::try_from(format!("http://{alias}{it}"))) {
+        if let Some(Ok(url)) =
+            path.map(|it| HeaderValue::from_bytes(format!("http://{alias}{it}").as_bytes()))
+        {
             request.headers_mut().insert(name, url);
         }
     }

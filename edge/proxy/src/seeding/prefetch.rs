@@ -16,6 +16,7 @@ use http_body_util::BodyExt;
 use meridian_config::edge::RangeFill;
 use meridian_control_node::sys;
 use meridian_control_wire::seed::{Digest, SeedOutcome, SeedUrl};
+use meridian_control_wire::site_purge::parse_uri;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::host;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
@@ -78,7 +79,7 @@ pub(crate) fn resolve_seed_url(
     core: &Core,
     url: &SeedUrl,
 ) -> Result<(Uri, HeaderMap, Arc<Site>), SeedOutcome> {
-    let Ok(target) = url.url.parse::<Uri>() else { return Err(permanent_failure("invalid URL")) };
+    let Ok(target) = parse_uri(&url.url) else { return Err(permanent_failure("invalid URL")) };
     if Destination::resolve(&target).is_ambiguous() {
         return Err(permanent_failure("ambiguous path: never cached"));
     }

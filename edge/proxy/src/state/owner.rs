@@ -63,7 +63,9 @@ pub(crate) fn write_outcome(headers: &mut HeaderMap, outcome: Outcome) {
 /// Reports to a peer why its request went upstream.
 pub(crate) fn write_cause(headers: &mut HeaderMap, miss: &MissDetail) {
     let text = format!("{} {}", miss.cause.name(), miss.detail);
-    headers.extend(HeaderValue::from_str(text.trim_end()).ok().map(|value| (CAUSE, value)));
+    headers.extend(
+        HeaderValue::from_bytes(text.trim_end().as_bytes()).ok().map(|value| (CAUSE, value)),
+    );
 }
 
 /// Records the report in the owner's response, by which the request of `client` is counted.

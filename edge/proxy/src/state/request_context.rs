@@ -94,7 +94,7 @@ impl RequestContext {
     /// Rewrites the origin's links to itself to the client's scheme and host. Other edges do that
     /// for their own clients.
     pub(crate) fn rewrite_links<B>(&self, response: &mut Response<B>) {
-        self.rewrite_links_for(&self.client.target, response);
+        self.rewrite_links_for(&self.client.format_sent_target(&self.site), response);
     }
 
     /// Like `rewrite_links`, for a cached or shared response, which was fetched without the unkeyed
@@ -105,8 +105,9 @@ impl RequestContext {
             return self.rewrite_links(response);
         }
         let matched = client.plan.rules();
-        let sent = strip_unkeyed(&client.target, site.query_policy(matched));
-        self.rewrite_links_for(sent.as_deref().unwrap_or(&client.target), response);
+        let target = client.format_sent_target(site);
+        let sent = strip_unkeyed(&target, site.query_policy(matched));
+        self.rewrite_links_for(sent.as_deref().unwrap_or(&target), response);
         // A shield adds the dropped parameters too: the other edge sends them only if it does not
         // share the response.
         restore_query(site, matched, client.query(), client.authority.as_deref(), response);

@@ -42,7 +42,7 @@ pub(super) fn parse_negotiation(text: &str) -> HeaderMap {
     let parse = |line: &str| {
         let (name, value) = line.split_once(':')?;
         let name = NEGOTIATION_HEADERS.iter().find(|known| known.as_str() == name)?;
-        Some((name.clone(), HeaderValue::from_str(value).ok()?))
+        Some((name.clone(), HeaderValue::from_bytes(value.as_bytes()).ok()?))
     };
     text.split('\t').filter_map(parse).collect()
 }

@@ -23,7 +23,8 @@ pub(crate) fn list_needed_cookies(headers: &HeaderMap) -> String {
 }
 
 fn may_be_needed(line: &HeaderValue) -> bool {
-    let mut parts = line.to_str().unwrap_or_default().split(';').map(str::trim);
+    let line = String::from_utf8_lossy(line.as_bytes());
+    let mut parts = line.split(';').map(str::trim);
     let Some((name, value)) = parts.next().and_then(|pair| pair.split_once('=')) else {
         return true;
     };

@@ -61,7 +61,7 @@ impl SiteRules {
                 withheld.replace(
                     headers,
                     &KEYED_VALUES,
-                    HeaderValue::try_from(keyed.join("/")).ok(),
+                    HeaderValue::from_bytes(keyed.join("/").as_bytes()).ok(),
                 );
             }
         }

@@ -117,7 +117,7 @@ fn compile_changes(remove: &[String], set: Vec<&String>) -> HeaderChanges {
     let line = |line: &String| {
         let (name, value) = split_header(line);
         let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
-        Some((name, Some(HeaderValue::from_str(value).ok()?)))
+        Some((name, Some(HeaderValue::from_bytes(value.as_bytes()).ok()?)))
     };
     let exact = parse_header_names(remove).into_iter().filter(|name| !name.as_str().contains('*'));
     let removed = exact.map(|name| (name, None));

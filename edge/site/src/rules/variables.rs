@@ -75,6 +75,6 @@ impl HeaderTemplate {
             Err(text) => Cow::Borrowed(&**text),
         });
         let text: String = parts.collect();
-        HeaderValue::from_str(text.trim()).ok().filter(|value| !value.is_empty())
+        HeaderValue::from_bytes(text.trim().as_bytes()).ok().filter(|value| !value.is_empty())
     }
 }

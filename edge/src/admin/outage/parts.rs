@@ -194,7 +194,7 @@ impl PathRequests<'_> {
         let line = cookies.iter().map(|name| format!("{name}=unknown")).collect::<Vec<_>>();
         if any_variant
             && !line.is_empty()
-            && let Ok(line) = HeaderValue::try_from(line.join("; "))
+            && let Ok(line) = HeaderValue::from_bytes(line.join("; ").as_bytes())
         {
             headers.insert(header::COOKIE, line);
         }

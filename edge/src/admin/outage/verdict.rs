@@ -8,6 +8,7 @@ use meridian_config::control_loss::ControlLoss;
 use meridian_config::site_rule::{ResponseKind, SiteRule};
 use meridian_control_wire::outage::{Fix, FixDetail, Reason, Sharing, Verdict};
 use meridian_edge_base::message::destination::Destination;
+use meridian_edge_base::message::links::read_link_header;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::cache_object::split_outage_copy;
 use meridian_edge_cache::store::header_lines::HeaderFormat as _;
@@ -216,7 +217,7 @@ fn find_location(
     }
     let headers =
         stored.filter(|stored| is_redirect(stored.head().status))?.head().headers.to_map();
-    resolve(headers.get(header::LOCATION)?.to_str().ok()?)
+    resolve(&read_link_header(headers.get(header::LOCATION)?))
 }
 
 fn judge_best_variant(

@@ -120,7 +120,7 @@ impl TryFrom<Vec<String>> for Headers {
             // Not the line, which may have a credential.
             let invalid = || format!("entry {number} must be a header such as \"Cookie: a=1\"");
             let (name, value) = line.split_once(':').ok_or_else(invalid)?;
-            let value = HeaderValue::try_from(fill_variables(value.trim())?).ok();
+            let value = HeaderValue::from_bytes(fill_variables(value.trim())?.as_bytes()).ok();
             let (name, value) = name.parse::<HeaderName>().ok().zip(value).ok_or_else(invalid)?;
             headers.try_append(name, value).map_err(|error| error.to_string())?;
         }

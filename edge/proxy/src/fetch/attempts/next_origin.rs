@@ -108,7 +108,7 @@ impl Attempts<'_> {
         let path = split_query(&client.target).0;
         let tags = list_tags(site, client.plan.rules(), path, rank);
         if !tags.is_empty()
-            && let Ok(tags) = HeaderValue::try_from(tags.join(" "))
+            && let Ok(tags) = HeaderValue::from_bytes(tags.join(" ").as_bytes())
         {
             headers.insert(SURROGATE_FILES, tags);
         }

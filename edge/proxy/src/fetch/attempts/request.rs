@@ -106,18 +106,20 @@ impl<'a> Attempts<'a> {
     /// depend on anything outside the cache key. An origin gets the path of the current candidate.
     pub(super) fn find_target(&self, upstream: &Upstream) -> Cow<'a, str> {
         let Self { site, client, .. } = *self;
-        let target = if self.purpose.is_shared() {
-            strip_unkeyed(&client.target, site.query_policy(client.plan.rules()))
-        } else {
-            client.literal_target.as_deref().map(|literal| {
-                if OriginPath::for_origin(site, client, upstream).is_none() {
-                    return literal.to_owned();
-                }
-                // A route matches only the normalised path.
-                join_query(split_query(&client.target).0, split_query(literal).1)
-            })
+        let mut target = match client.literal_target.as_deref() {
+            None => Cow::Borrowed(client.target.as_str()),
+            Some(literal) if upstream.is_shield => literal.into(), // for the same cache key
+            // A route matches only the normalised path.
+            Some(literal) if site.find_route(client.plan.rules()).is_some() => {
+                join_query(split_query(&client.target).0, split_query(literal).1).into()
+            }
+            Some(_) => client.format_sent_target(site),
         };
-        let target = target.map_or(Cow::Borrowed(client.target.as_str()), Cow::Owned);
+        if self.purpose.is_shared()
+            && let Some(keyed) = strip_unkeyed(&target, site.query_policy(client.plan.rules()))
+        {
+            target = keyed.into();
+        }
         match self.candidates.first().filter(|_| !upstream.is_shield) {
             Some(candidate) => join_query(&candidate.path, split_query(&target).1).into(),
             None => target,
