@@ -74,6 +74,7 @@ impl Edge {
         let with_port = visited.and_then(|host| self.add_site_port(site, written_scheme, host));
         let visited = with_port.as_deref().or(visited);
         let authority = visited.or_else(|| self.find_usual_host(site)).or(named);
+        let authority = authority.or_else(|| self.find_own_host(site));
         let resolved =
             authority.map(|authority| self.resolve_host(site, written_scheme, authority));
         let Some(Ok(authority)) = resolved.map(|resolved| resolved.parse::<Authority>()) else {
@@ -105,12 +106,15 @@ impl Edge {
         };
         let own = self.site_host.as_deref().filter(is_of_site);
         let usual = site.default_host.as_deref().or(own).or_else(|| site.first_host());
-        let usual = usual.or_else(|| self.find_own_host().filter(|_| site.config.default));
         usual.filter(|_| site.preserve_host || !site.config.default)
     }
 
-    /// The host of `public_url`, or else a listener that only this machine reaches.
-    fn find_own_host(&self) -> Option<&str> {
+    /// For a default site that caches by host: the host of `public_url`, or else a listener that
+    /// only this machine reaches.
+    fn find_own_host(&self, site: &Site) -> Option<&str> {
+        if !site.config.default || !site.preserve_host {
+            return None;
+        }
         let is_local =
             |listen: &&str| listen.parse().is_ok_and(|it: SocketAddr| it.ip().is_loopback());
         self.usual_host
