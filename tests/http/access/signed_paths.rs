@@ -110,7 +110,7 @@ async fn no_spelling_leaves_the_signed_directory() {
             assert_eq!(client.get_path(&format!("{start}{path}")).await.text(), "video", "{path}");
         }
     }
-    assert_eq!(list_paths(&origin), ["/film/1/a"]);
+    assert_eq!(list_paths(&origin), ["/film/1/a"; 2], "the needless escape is in the cache key");
 }
 
 #[tokio::test]
