@@ -14,6 +14,10 @@
 #   ORIGIN_NETWORKS   where origins may be, with commas; default: public, and the private networks of RFC 1918
 #   ACME_DIRECTORY    another CA than Let's Encrypt
 #
+# For one command, not in .env:
+#   NEW_CLUSTER       yes creates a cluster on a host that has had one
+#   RESTORE_KEY       the encryption key of a backup that `setup` reads from standard input
+#
 # Manual: meridian help start/multi-region
 
 name: meridian-host
@@ -56,6 +60,8 @@ services:
       - --edge-dir=/edge
       - --site=/config/site.toml
       - --default-site=/etc/meridian/site.toml
+      - --settings=/config/control.settings.toml
+      - --marker=/config/has-cluster
     restart: "no"
     healthcheck: {disable: true}
     environment:
@@ -68,6 +74,8 @@ services:
       ADDRESS: ${ADDRESS:-}
       ORIGIN_NETWORKS: ${ORIGIN_NETWORKS:-}
       ACME_DIRECTORY: ${ACME_DIRECTORY:-}
+      NEW_CLUSTER: ${NEW_CLUSTER:-}
+      RESTORE_KEY: ${RESTORE_KEY:-}
     network_mode: host
     volumes: ["control:/data", "edge:/edge", *config]
 
@@ -79,7 +87,8 @@ services:
     environment: {MERIDIAN_DIR: /data}
     mem_limit: 256m
     network_mode: host
-    volumes: ["control:/data:ro"]
+    # Docker creates the missing folder when this starts. It tells `setup` that the host has had a cluster.
+    volumes: ["control:/data:ro", "./config/has-cluster:/has-cluster:ro"]
     # This makes `up` fail if `setup` does.
     depends_on: {setup: {condition: service_completed_successfully}}
 

@@ -147,6 +147,16 @@ impl Control {
         self.encryption_key_file.as_ref().or(acme_file).map(PathBuf::as_path)
     }
 
+    /// Max size of the history of a site, in bytes. Escaping can double a site, so this fits two
+    /// of the largest and the older revisions.
+    pub fn max_history_size(&self) -> usize {
+        let size = self.limits.body_size.to_usize().saturating_mul(5);
+        match self.cp.engine {
+            CpEngine::Raft => size,
+            CpEngine::Etcd => size.min(self.etcd.request_size.to_usize()),
+        }
+    }
+
     /// How long a call may wait for a majority before it is rejected.
     pub fn quorum_timeout(&self) -> Duration {
         match self.cp.engine {
@@ -225,8 +235,8 @@ pub struct Journal {
     /// Maximum size of one register, such as a site, as JSON.
     /// Range: 1KiB to 1MiB.
     pub register_size: ByteSize,
-    /// Number of revisions in the history of each site. A history also has at most 512KiB, and at
-    /// most half of `limits.body_size`.
+    /// Number of revisions in the history of each site. Apart from the newest two, they have at
+    /// most 512KiB, and at most half of `limits.body_size`.
     /// Range: 2 to 1000.
     pub site_revisions: NonZeroU32,
     /// The page cache of each database file.
@@ -517,8 +527,9 @@ pub struct Limits {
     /// Maximum number of edges that a replica registers, or a front door remembers.
     /// Range: 1 to 100000.
     pub max_edges: NonZeroU32,
-    /// On a replica, the timeout for an API call, including forwarding. On a front door, the
-    /// timeout for a call to a replica.
+    /// On a replica, the timeout for an API call, including forwarding. Round trips to other
+    /// replicas extend it, and so do large changes on their way, by up to a minute. On a front door,
+    /// the timeout for a call to a replica.
     /// Range: 10ms to 5m.
     pub call_timeout: HumanDuration,
     /// How long idle connections stay open at shutdown. A request in this time is answered, and

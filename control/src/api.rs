@@ -17,7 +17,7 @@
 //! # Invariants
 //! - Every request gets a response within `limits.call_timeout`, even if a client or another node
 //!   is slow. A write that times out may have taken effect: `outcome_unknown`. Waits for edges and
-//!   histories extend the timeout.
+//!   histories extend the timeout, and so do distance and large messages.
 
 mod admin;
 mod auth;
@@ -115,8 +115,9 @@ impl ApiHandler for Api {
             let measurement =
                 Measurement::for_request(context, resource, &request, wait > Duration::ZERO);
             let handling = dispatch(context, matched, request, &connection, wait);
-            let outcome = tokio::time::timeout(timeout, handling).await;
-            let outcome = outcome.unwrap_or_else(|_elapsed| Err(timeout_error(timeout)));
+            // Boxed, or each layer of futures around it would hold a copy.
+            let outcome = context.peers.links.start_deadline(timeout).run(Box::pin(handling)).await;
+            let outcome = outcome.unwrap_or_else(|| Err(timeout_error(timeout)));
             let error_code = outcome.as_ref().err().map(ApiError::code);
             if error_code.is_some() || !is_console {
                 context.metrics.count_request(resource, error_code); // the console's header cannot hide errors

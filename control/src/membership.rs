@@ -108,6 +108,9 @@ impl ReplicaList {
         }));
         if replicas != self.saved {
             joins.membership.send_modify(|membership| membership.replicas.clone_from(&replicas));
+            if let Some(store) = &context.ap {
+                store.exchange.set_replicas(replicas.keys().cloned());
+            }
             let directory = joins.directory.clone();
             let list = replicas.clone();
             sys::blocking(move || directory.save_replicas(&list))

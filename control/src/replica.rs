@@ -169,7 +169,7 @@ pub async fn bind(config: Control) -> Result<BoundReplica, RunError> {
         }),
         peers: match engine {
             Engine::Ap => Arc::clone(&peers),
-            Engine::Cp => Arc::new(raft_client(&config, identity.clone(), idle_timeout)),
+            Engine::Cp => Arc::new(raft_client(&config, &peers)),
         },
         metrics: Arc::clone(&metrics.raft),
         secret: secret.clone(),
@@ -254,10 +254,10 @@ async fn bind_raft_listener(config: &Control) -> Result<Option<TcpListener>, Run
 }
 
 /// A client for the Raft listeners of the other replicas.
-fn raft_client(config: &Control, identity: Identity, idle_timeout: Duration) -> ReplicaClient {
+fn raft_client(config: &Control, api_client: &ReplicaClient) -> ReplicaClient {
     let mut addresses = config.peers.clone();
     addresses.extend(config.raft.peers.clone());
-    ReplicaClient::new(addresses, identity, idle_timeout)
+    api_client.with_addresses(addresses)
 }
 
 /// Opens the stores for the classes of data.

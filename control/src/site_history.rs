@@ -27,7 +27,7 @@ use tokio::sync::MutexGuard;
 use crate::context::Context;
 use crate::site_history::revisions::Revisions;
 
-/// Max size of a history in bytes, well below what etcd accepts.
+/// Max size of a history in bytes, apart from its two newest revisions. Each change writes all of it.
 const MAX_SIZE: usize = 512 << 10;
 /// Max histories of removed sites. Short-lived sites would fill `journal.max_registers` otherwise.
 const MAX_REMOVED: usize = 100;
@@ -76,9 +76,12 @@ impl<'c> History<'c> {
         if let Some(keyring) = &context.keyring {
             self.revisions.reencrypt(keyring, self.site);
         }
-        // Raft messages and `meridian restore` are limited by `limits.body_size`.
         let max_size = MAX_SIZE.min(config.limits.body_size.to_usize() / 2);
-        self.revisions.trim(config.journal.site_revisions.get(), max_size);
+        self.revisions.trim(
+            config.journal.site_revisions.get(),
+            max_size,
+            config.max_history_size(),
+        );
         let key = format!("{HISTORY_PREFIX}{}", self.site);
         let by = config.name.to_string();
         let value = Some(json!(self.revisions));

@@ -11,7 +11,8 @@
 //!   of its region cache, and the announced shields
 //! - [`seeder`] fetches URLs before clients request them · [`origin_probes`] whether only this edge
 //!   has lost its origin
-//! - [`replica_rotation`] chooses the replica · [`replica_connection`] connects to it
+//! - [`replica_rotation`] chooses the replica after a failure · [`replica_distances`] finds a
+//!   faster one · [`replica_connection`] connects to it
 
 pub(crate) mod function_updates;
 mod heartbeat;
@@ -22,6 +23,7 @@ mod purge_relay;
 pub(crate) mod purge_stream;
 pub(crate) mod registration;
 pub(crate) mod replica_connection;
+mod replica_distances;
 mod replica_rotation;
 pub(crate) mod resume;
 mod rollout_reports;

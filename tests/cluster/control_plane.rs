@@ -4,6 +4,7 @@ mod absent_replica;
 mod ap_replicas;
 mod api_input;
 mod cp_replicas;
+mod distance;
 mod lost_edge;
 mod mixed_consistency;
 mod pacelc;

@@ -6,9 +6,10 @@
 //! - [`purges`] an edge that restarts without the control plane · [`front_restarts`] a front door
 //! - [`shields`] invited shields, and the members of a region · [`addresses`] where a new node listens
 //! - [`metrics`] scrape targets and common series · [`idle_traffic`] traffic without clients
-//! - [`site_job`] `site put --home` while the nodes start
+//! - [`site_job`] `site put --home` while the nodes start · [`ap_purges`] `purges = "ap"`
 
 mod addresses;
+mod ap_purges;
 mod commands;
 mod front_restarts;
 mod idle_traffic;

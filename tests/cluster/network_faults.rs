@@ -137,13 +137,25 @@ async fn check_first_loss(cluster: &Cluster) {
     let status = cluster.run(&["status", "--json"]).await;
     assert!(status.stdout.contains("edge_without_origin"), "{status:?}");
     assert!(!status.stdout.contains("edge_down"), "{status:?}");
+    wait_for_health_checks(cluster, [503, 200]).await;
 
     order(cluster, "cut iad origin").await;
     is_steered_to(cluster, "fra", "fra", WAIT_TIMEOUT).await;
+    wait_for_health_checks(cluster, [200, 200]).await;
     order(cluster, "heal iad origin").await;
     is_steered_to(cluster, "fra", "iad", WAIT_TIMEOUT).await;
     order(cluster, "heal").await;
     is_steered_to(cluster, "fra", "fra", WAIT_TIMEOUT).await;
+}
+
+/// Waits until a DNS provider gets these statuses from `fra` and `iad`.
+async fn wait_for_health_checks(cluster: &Cluster, want: [u16; 2]) {
+    for (region, want) in ["fra", "iad"].into_iter().zip(want) {
+        eventually("the health check follows", WAIT_TIMEOUT, async || {
+            (cluster.edge(region).get("/.meridian/health").await.status == want).then_some(())
+        })
+        .await;
+    }
 }
 
 /// Clients return later to a region that loses the origin again.

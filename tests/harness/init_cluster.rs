@@ -26,6 +26,7 @@ pub struct InitCluster {
     /// Commands find the cluster in the directory of this replica.
     pub operator: String,
     has_default_timeouts: bool,
+    first_settings: &'static str,
     ports: Vec<Socket>,
     home: TempDir,
 }
@@ -110,19 +111,25 @@ impl InitCluster {
     /// Starts `control-1` and the edge `fra-1`, with timeouts that are long enough for a stall of
     /// the machine.
     pub async fn start() -> Self {
-        Self::begin(false).await
+        Self::begin(false, "").await
     }
 
     /// Like [`Self::start`], with the timeouts that `init` and `join` write.
     pub async fn with_default_timeouts() -> Self {
-        Self::begin(true).await
+        Self::begin(true, "").await
     }
 
-    async fn begin(has_default_timeouts: bool) -> Self {
+    /// Like [`Self::start`], with TOML `settings` in the file of the first replica.
+    pub async fn with_settings(settings: &'static str) -> Self {
+        Self::begin(false, settings).await
+    }
+
+    async fn begin(has_default_timeouts: bool, first_settings: &'static str) -> Self {
         let mut cluster = Self {
             nodes: Vec::new(),
             operator: "control-1".to_owned(),
             has_default_timeouts,
+            first_settings,
             ports: Vec::new(),
             home: tempfile::tempdir().unwrap(),
         };
@@ -182,6 +189,9 @@ impl InitCluster {
         };
         if role == "control" && !self.has_default_timeouts {
             node.edit_config(&format_generous_timeouts());
+        }
+        if self.nodes.is_empty() {
+            node.edit_config(self.first_settings);
         }
         if role == "edge" && IS_PORTABLE {
             node.edit_config("functions.allow_unsandboxed = true"); // macOS has no sandbox

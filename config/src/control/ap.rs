@@ -20,7 +20,8 @@ const MAX_RULES: usize = 1_000;
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Ap {
-    /// Timeout for one exchange with another replica.
+    /// Timeout for one exchange with another replica. The measured round trip and the size of the
+    /// message extend it.
     /// Range: 10ms to 1m.
     pub rpc_timeout: HumanDuration,
     /// Timeout for calls with the consistency `quorum` or `all`, which then fail or report the

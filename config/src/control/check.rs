@@ -124,10 +124,10 @@ impl Control {
     fn check_join(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let Some(join) = &self.join else { return };
         check_path(&at.key("join").key("directory"), &join.directory, errors);
-        let is_raft = self.cp.engine == CpEngine::Raft && !self.consistency.uses(Engine::Ap);
+        let is_raft = self.cp.engine == CpEngine::Raft && self.consistency.config == Engine::Cp;
         let is_listed = !self.replicas.is_empty() && self.peers.contains_key(&self.name);
         let rules = [
-            (is_raft, "needs the Raft engine, and \"cp\" for all of [consistency]"),
+            (is_raft, "needs the Raft engine, and consistency.config = \"cp\""),
             (self.raft.secret.is_some(), "needs raft.secret"),
             (
                 self.identity.as_ref().is_some_and(|identity| identity.strict),

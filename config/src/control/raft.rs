@@ -35,10 +35,11 @@ pub struct Raft {
     /// `limits.call_timeout`.
     /// Range: 10ms to 1m.
     pub quorum_timeout: HumanDuration,
-    /// Timeout for a call to another replica.
+    /// Timeout for a call to another replica. The measured round trip and the size of the message
+    /// extend it.
     /// Range: 10ms to 1m.
     pub rpc_timeout: HumanDuration,
-    /// Timeout for sending a snapshot to another replica and installing it.
+    /// Timeout for another replica to install a snapshot that it has received.
     /// Range: 10ms to 1h.
     pub snapshot_timeout: HumanDuration,
     /// Maximum size of a message with log entries or a part of a snapshot. A single entry always
@@ -84,7 +85,7 @@ impl Default for Raft {
             election_max: HumanDuration::millis(750), // writes resume within 1.5 s after a crash
             quorum_timeout: HumanDuration::millis(800), // a lost quorum is reported within a second
             rpc_timeout: HumanDuration::millis(500), // a write to a busy disk and the round trip
-            snapshot_timeout: HumanDuration::secs(60), // about 50 MB over a slow link
+            snapshot_timeout: HumanDuration::secs(60), // about a GB on a slow disk
             message_size: ByteSize::mib(4),        // a few milliseconds at a gigabit
             allow_local_reads: false,              // stale reads are opt-in
             snapshot_every: count(50_000),         // a minute at a thousand writes per second

@@ -4,7 +4,8 @@
 //! - [`request`] tokens and JSON bodies · [`error_body`] problem documents
 //!
 //! # Invariants
-//! - A call ends by its deadline, and no response is larger than the caller allows.
+//! - A call ends by its deadline, plus the time that large bodies need. No response is larger than
+//!   the caller allows.
 //! - Errors tell whether the request may have been sent; if not, it can be repeated.
 //! - Dropping a [`Connection`] closes it. After an error or a cancelled call it is unusable.
 //! - A connection that may lead to another server gets no further request.
@@ -21,7 +22,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use http::header::{HOST, HeaderValue};
 use http::{Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
@@ -38,6 +39,8 @@ use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::task::JoinSet;
 use tokio::time::timeout_at;
+
+use crate::distance::{BodyError, collect_body, estimate_transfer};
 
 /// An HTTP client for one server: its `host:port`, and how it is authenticated.
 #[derive(Debug, Clone)]
@@ -241,6 +244,7 @@ impl Connection {
         limit: usize,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<Response<Bytes>, CallError>> {
+        let deadline = deadline + estimate_transfer(request.body().len());
         Box::pin(
             async move { read_body(self.send(request, deadline).await?, limit, deadline).await },
         )
@@ -299,12 +303,10 @@ pub async fn read_body(
     deadline: Instant,
 ) -> Result<Response<Bytes>, CallError> {
     let (head, body) = response.into_parts();
-    match timeout_at(deadline.into(), Limited::new(body, limit).collect()).await {
-        Ok(Ok(body)) => Ok(Response::from_parts(head, body.to_bytes())),
-        Ok(Err(error)) => Err(match error.downcast::<hyper::Error>() {
-            Ok(source) => CallError::Broken { sent: true, source: *source },
-            Err(_too_long) => CallError::TooLarge { limit },
-        }),
-        Err(_elapsed) => Err(CallError::TimedOut { sent: true }),
+    match collect_body(body, limit, deadline).await {
+        Ok(body) => Ok(Response::from_parts(head, body)),
+        Err(BodyError::Broken(source)) => Err(CallError::Broken { sent: true, source }),
+        Err(BodyError::TooLarge) => Err(CallError::TooLarge { limit }),
+        Err(BodyError::TimedOut) => Err(CallError::TimedOut { sent: true }),
     }
 }

@@ -32,6 +32,8 @@ pub enum InjectedFault {
     BlindRollouts = 8,
     /// Edges do not get the lineage of the log, so they cannot compare cursors across elections.
     NoLineage = 9,
+    /// A message to another replica gets one second, whatever its size.
+    SizeIgnored = 10,
 }
 
 static ACTIVE: AtomicU8 = AtomicU8::new(0);

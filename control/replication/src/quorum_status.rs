@@ -35,4 +35,6 @@ pub struct ReplicationView {
     pub snapshot: u64,
     /// Whether replication is running, and was not stopped by an error.
     pub is_healthy: bool,
+    /// Whether this leader has an entry whose write has timed out, and that is still not committed.
+    pub is_stalled: bool,
 }

@@ -36,7 +36,7 @@ use meridian_edge_http::client_body::ClientBody;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use sha2::{Digest, Sha256};
 
-use crate::api::admin::nodes::list_edges;
+use crate::api::admin::nodes::{is_withdrawn, list_edges};
 use crate::api::consistency::store_error;
 use crate::api::forward::FORWARDED;
 use crate::api::input::{query_param, read_body, read_json};
@@ -142,7 +142,7 @@ pub(super) async fn register_edge(call: Call<'_>) -> Result<ApiResponse, ApiErro
     if let Some(store) = context.ap_store(DataClass::Purges).filter(|_| disk.is_some()) {
         // The edge revalidates what is on its disk until a ping covers the time of its absence.
         let syncing = store.exchange.sync_with_all(sys::now());
-        drop(tokio::time::timeout(PURGE_SYNC_TIMEOUT, syncing).await);
+        context.peers.links.start_deadline(PURGE_SYNC_TIMEOUT).run(syncing).await;
     }
     context.broadcaster.remove_edge(id.as_str(), ByeReason::Replaced); // the edge will report its position again
     context.registry.rejections.lock().forget(&id);
@@ -213,13 +213,15 @@ pub(super) async fn handle_heartbeat(call: Call<'_>) -> Result<ApiResponse, ApiE
         leader: None,
         peers: None,
         probe_origin: None,
+        withdrawn: false,
     };
     Ok(json(StatusCode::OK, &pong))
 }
 
 /// Reads a heartbeat or ping. An edge that is too old omits some of its fields.
 async fn read_ping(context: &Context, request: Request<ClientBody>) -> Result<Ping, ApiError> {
-    let body = read_body(context, request.into_body()).await?;
+    let (head, body) = request.into_parts();
+    let body = read_body(context, &head.uri, body).await?;
     serde_json::from_slice(&body).map_err(|error| {
         let detail = format!("invalid body: {error}. Perhaps {TOO_OLD}");
         ApiError::new(ErrorCode::BadRequest, detail)
@@ -282,7 +284,9 @@ pub(super) async fn handle_ping(call: Call<'_>) -> Result<ApiResponse, ApiError>
         .member(id)
         .and_then(|member| directory.compute_version(&member.registration));
     let probe_origin = context.registry.table().find_suspect_origin();
-    let pong = Pong { cursor, lease, stale_ms, seeds, counted, leader, peers, probe_origin };
+    let withdrawn = is_withdrawn(context, id).await;
+    let pong =
+        Pong { cursor, lease, stale_ms, seeds, counted, leader, peers, probe_origin, withdrawn };
     Ok(json(StatusCode::OK, &pong))
 }
 
@@ -428,7 +432,7 @@ pub(super) async fn remove_edge(call: Call<'_>) -> Result<ApiResponse, ApiError>
     };
     let name: NodeName = id.parse().map_err(|_rule: String| unknown_edge_error(id))?;
     // Operators send no body.
-    let leaving = serde_json::from_slice(&read_body(context, body).await?);
+    let leaving = serde_json::from_slice(&read_body(context, &head.uri, body).await?);
     let LeaveRequest { disk } = leaving.unwrap_or_default();
     let stored_disk = disk_histories::load_merged(context, id).await;
     let history = stored_disk.zip(disk).map(|(stored, last)| stored.merge(last)).or(stored_disk);

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode};
-use http_body_util::{BodyExt, Limited};
 use meridian_control_node::response::{ApiResponse, from_bytes};
 use meridian_control_node::sys;
 use meridian_control_replication::ap::exchange::{ExchangeError, MAX_MESSAGE_SIZE};
@@ -48,11 +47,14 @@ pub(super) async fn handle_exchange(
             Bytes::from(copied.map_err(|error| internal_error(&error))?)
         }
         ExchangeKind::Delta => {
-            let body = Limited::new(request.into_body(), MAX_MESSAGE_SIZE).collect().await;
+            let timeout = context.config.limits.call_timeout.get();
+            let links = &context.peers.links;
+            let key = "the size of an exchange";
+            let body =
+                links.receive_body(request.into_body(), MAX_MESSAGE_SIZE, key, timeout).await?;
             let bad = |reason: String| {
                 ApiError::new(ErrorCode::BadRequest, format!("invalid body: {reason}"))
             };
-            let body = body.map_err(|error| bad(error.to_string()))?.to_bytes();
             let message = Message::parse(&body).map_err(|error| bad(error.to_string()))?;
             let peer_vector = message.head.has.clone();
             exchange

@@ -5,7 +5,7 @@
 //! - A write is only sent to a leader that has just responded, and only once, unless it was
 //!   certainly not accepted. Without a response, the outcome is unknown.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_LENGTH, DATE, EXPECT, HOST, TRANSFER_ENCODING};
@@ -15,6 +15,7 @@ use meridian_config::units::NodeName;
 use meridian_control_client::traces;
 use meridian_control_node::response::{ApiResponse, Body};
 use meridian_control_node::sys;
+use meridian_control_replication::net::links::Deadline;
 use meridian_control_replication::net::replica_client::CallError;
 use meridian_control_replication::store::{ControlStore, LeaderLocation, OperationError};
 use meridian_control_steering::api_error::ApiError;
@@ -49,15 +50,16 @@ pub(super) async fn forward_to_leader(
     request: Request<ClientBody>,
     wait: Duration,
 ) -> Result<ForwardResult, ApiError> {
-    let leadership = store.locate_leader().await;
-    let deadline = sys::now() + context.config.quorum_timeout() + wait;
-    match leadership.map_err(store_error)? {
+    match store.locate_leader().await.map_err(store_error)? {
         LeaderLocation::Local => Ok(ForwardResult::Local(request)),
         LeaderLocation::Remote(_) if request.headers().contains_key(FORWARDED) => {
             Err(store_error(OperationError::NotLeader))
         }
         LeaderLocation::Remote(name) => {
-            send_with_retries(context, store, name, request, deadline).await
+            let links = &context.peers.links;
+            let way = links.find_round_trip(&name) * 2; // with a new connection
+            let deadline = links.start_deadline(context.config.quorum_timeout() + wait + way);
+            send_with_retries(context, store, name, request, &deadline).await
         }
     }
 }
@@ -68,10 +70,10 @@ async fn send_with_retries(
     store: &dyn ControlStore,
     leader: NodeName,
     request: Request<ClientBody>,
-    deadline: Instant,
+    deadline: &Deadline,
 ) -> Result<ForwardResult, ApiError> {
     let (head, body) = request.into_parts();
-    let body = read_body(context, body).await?;
+    let body = read_body(context, &head.uri, body).await?;
     let retry_until = sys::now() + context.config.quorum_timeout();
     let mut leader = leader;
     loop {
@@ -104,7 +106,7 @@ async fn send_once(
     context: &Context,
     name: &NodeName,
     mut request: Request<Bytes>,
-    deadline: Instant,
+    deadline: &Deadline,
 ) -> Result<Response<Bytes>, CallError> {
     context.metrics.raft.forwards.inc();
     let target = request.uri().path_and_query().map_or("/", http::uri::PathAndQuery::as_str);
@@ -127,8 +129,8 @@ async fn send_once(
     if let Some(span) = &mut span {
         span.set_attribute("server.address", name.to_string());
     }
-    let timeout = deadline.saturating_duration_since(sys::now());
-    let response = context.peers.call(name, request, MAX_RESPONSE_SIZE, timeout).await;
+    let response =
+        context.peers.call_until(name, request, MAX_RESPONSE_SIZE, deadline.wait()).await;
     if let (Some(span), Ok(response)) = (&mut span, &response) {
         span.record_status(response.status());
     }

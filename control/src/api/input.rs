@@ -1,11 +1,11 @@
 //! Reads the body and the parameters of requests.
 
 use bytes::Bytes;
-use http::Request;
-use http_body_util::{BodyExt, Limited};
+use http::{Request, Uri};
 use meridian_control_node::query::{Plus, find_params, parse_params};
 use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::problem::ErrorCode;
+use meridian_control_wire::site_history::HISTORY_PREFIX;
 use meridian_edge_http::client_body::ClientBody;
 use serde::de::DeserializeOwned;
 
@@ -16,36 +16,28 @@ pub(super) async fn read_json<T: DeserializeOwned>(
     context: &Context,
     request: Request<ClientBody>,
 ) -> Result<T, ApiError> {
-    let bytes = read_body(context, request.into_body()).await?;
+    let (head, body) = request.into_parts();
+    let bytes = read_body(context, &head.uri, body).await?;
     serde_json::from_slice(&bytes)
         .map_err(|error| ApiError::new(ErrorCode::BadRequest, format!("invalid body: {error}")))
 }
 
-/// Reads a raw body, limited by `limits.body_size` and a timeout.
-pub(super) async fn read_body(context: &Context, body: ClientBody) -> Result<Bytes, ApiError> {
-    let limits = &context.config.limits;
+/// Reads the raw body of a request for `target`, limited by `limits.body_size` and a timeout.
+pub(super) async fn read_body(
+    context: &Context,
+    target: &Uri,
+    body: ClientBody,
+) -> Result<Bytes, ApiError> {
+    let config = &context.config;
+    let key = target.path().strip_prefix("/v1/config/");
+    let (limit, name) = if key.is_some_and(|key| key.starts_with(HISTORY_PREFIX)) {
+        (config.max_history_size(), "five times limits.body_size")
+    } else {
+        (config.limits.body_size.to_usize(), "limits.body_size")
+    };
     // Shorter than the call timeout, so that the client gets this more specific error.
-    let timeout = limits.call_timeout.get().mul_f64(0.9);
-    let body = collect_limited(body, limits.body_size.to_usize());
-    tokio::time::timeout(timeout, body).await.map_err(|_elapsed| {
-        ApiError::new(
-            ErrorCode::RequestTimeout,
-            format!("the body did not arrive within {timeout:?}"),
-        )
-    })?
-}
-
-async fn collect_limited(body: ClientBody, limit: usize) -> Result<Bytes, ApiError> {
-    match Limited::new(body, limit).collect().await {
-        Ok(collected) => Ok(collected.to_bytes()),
-        Err(error) if error.is::<http_body_util::LengthLimitError>() => {
-            let detail = format!("the body exceeds limits.body_size = {limit} bytes");
-            Err(ApiError::new(ErrorCode::TooLarge, detail))
-        }
-        Err(error) => {
-            Err(ApiError::new(ErrorCode::BadRequest, format!("cannot read the body: {error}")))
-        }
-    }
+    let timeout = config.limits.call_timeout.get().mul_f64(0.9);
+    context.peers.links.receive_body(body, limit, name, timeout).await
 }
 
 /// The decoded value of the parameter `name` in `query`; the first one if it is repeated.

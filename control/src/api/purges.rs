@@ -238,8 +238,9 @@ async fn fetch_members(context: &Context, seq: u64) -> bool {
     let catch_up = || context.store(DataClass::Health).catch_up();
     let Some(store) = context.ap_store(DataClass::Health) else {
         // If both are in one log, the purge follows the registrations.
+        let deadline = context.peers.links.start_deadline(MEMBERS_TIMEOUT);
         return classes.purges == classes.health
-            || matches!(tokio::time::timeout(MEMBERS_TIMEOUT, catch_up()).await, Ok(Ok(())));
+            || matches!(deadline.run(catch_up()).await, Some(Ok(())));
     };
     if classes.is_ap_with_cp_purges(DataClass::Health) && catch_up().await.is_err() {
         return false;

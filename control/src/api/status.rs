@@ -91,6 +91,7 @@ fn standalone_view(config: &Control, last: u64) -> ReplicationView {
         applied: last,
         snapshot: 0,
         is_healthy: true,
+        is_stalled: false,
     }
 }
 

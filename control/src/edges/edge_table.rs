@@ -522,6 +522,14 @@ impl EdgeTable {
         self.members.values().any(can_take_over).then_some(origin)
     }
 
+    /// Whether the region of `edge` is drained, or only other edges reach its origin.
+    pub(crate) fn is_withdrawn(&self, edge: &str) -> bool {
+        self.member(edge).is_some_and(|member| {
+            self.intent(&member.registration.region) == Intent::Drained
+                || self.find_unreachable_origin(member).is_some()
+        })
+    }
+
     /// The state that clients are steered by.
     fn find_state(&self, member: &Member) -> EdgeState {
         if self.find_unreachable_origin(member).is_some() {

@@ -115,14 +115,19 @@ impl Revisions {
         None
     }
 
-    /// Drops the oldest records beyond the limits. A record that exceeds `max_size` by itself is
-    /// dropped without evicting the others.
-    pub(crate) fn trim(&mut self, max_count: u32, max_size: usize) {
+    /// Drops the oldest records beyond `max_count` and `max_size`. A rollback needs the two newest,
+    /// so large ones may fill the history up to `hard_limit`, and evict no others.
+    pub(crate) fn trim(&mut self, max_count: u32, max_size: usize, hard_limit: usize) {
         let mut count = 0;
         let mut total = 0;
+        let mut spare = hard_limit.saturating_sub(max_size);
         self.records.reverse();
         self.records.retain(|record| {
             let size = json!(record).to_string().len() + 1;
+            if count < 2 && total + size > max_size && size <= spare {
+                (count, spare) = (count + 1, spare - size);
+                return true;
+            }
             if size > max_size {
                 return false;
             }

@@ -127,20 +127,37 @@ async fn histories_are_bounded_and_fail_no_change() {
     replica.stop().await;
 }
 
+/// A site with 4 KiB of JSON, which nearly doubles in a history.
+fn build_large_site(days: u32) -> Value {
+    let mut site = build_site(days);
+    site["rule"] =
+        json!([{"when": {"path": ["/a"]}, "respond": {"status": 200, "body": "\"".repeat(1_900)}}]);
+    site
+}
+
 #[tokio::test]
-async fn a_rollback_skips_no_revision_that_was_too_large_to_store() {
-    let replica = Replica::start_with(|config| config.limits.body_size = "4KiB".parse().unwrap());
-    let replica = replica.await;
+async fn the_largest_site_can_be_rolled_back_and_restored() {
+    let start = || Replica::start_with(|config| config.limits.body_size = "4KiB".parse().unwrap());
+    let replica = start().await;
     let at = replica.address;
-    let mut large = build_site(2);
-    large["hosts"] = (0..120).map(|n| format!("shop-{n}.large.example")).collect();
-    for site in [build_site(1), large, build_site(3)] {
+    for site in [build_site(1), build_large_site(2), build_large_site(3), build_large_site(4)] {
         put_site(at, site).await;
     }
-    let history = read_history(at).await;
-    assert!(history.ends_with("ops 3d, 1 ops 1d -> null"), "{history}");
-    assert_eq!(roll_back(at, json!({"to": 1})).await.status, 200);
+    assert_eq!(read_history(at).await, "4 ops 4d, 3 ops 3d, 1 ops 1d -> 3");
+
+    let restored = start().await;
+    let backup = send(at, "GET", "/v1/config?secrets=stored").await.json();
+    for register in backup["registers"].as_array().unwrap().iter().rev() {
+        let target = format!("/v1/config/{}", register["key"].as_str().unwrap());
+        let put = ask(restored.address, "PUT", &target).bearer(CONFIGURER);
+        let answer = put.body(json!({"value": register["value"]})).send().await;
+        assert_eq!(answer.status, 200, "{answer:?}");
+    }
+    assert_eq!(roll_back(restored.address, json!({"to": 3})).await.status, 200);
+    let history = read_history(restored.address).await;
+    assert_eq!(history, "5 ops 3d, 4 ops 4d, 1 ops 1d -> null", "2 is gone, and is not skipped");
     replica.stop().await;
+    restored.stop().await;
 }
 
 #[tokio::test]

@@ -76,6 +76,9 @@ pub struct Pong {
     /// An origin that an edge cannot reach. Every edge should probe it, and report the result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe_origin: Option<String>,
+    /// The edge should get no clients: it is drained, or only other edges reach its origin.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub withdrawn: bool,
 }
 
 /// Whether the number is the default, 0, and can be omitted.

@@ -1,12 +1,14 @@
 //! The problems that a check has found, worst first, with their start and their effect on visitors.
 //!
-//! - `wording` titles, effects and ranks · `onsets` start times · `impact` figures
+//! - `wording` titles, effects and ranks · `losses` the effect of a lost node · `onsets` start
+//!   times · `impact` figures
 //!
 //! # Invariants
 //! - The console's banner and the first line of `meridian status` say the same.
 //! - The check runs only for callers. Start times come from the polls that run anyway.
 
 mod impact;
+mod losses;
 mod onsets;
 mod wording;
 
@@ -28,7 +30,7 @@ use crate::poller::EdgeProbe;
 use crate::problems::impact::{ProblemImpact, measure_impact};
 use crate::problems::onsets::{Key, Onset, Onsets};
 use crate::problems::wording::{
-    About, EDGE_LOST, FRONT_LOST, NO_CHANGES, ORIGIN_LOST, REPLICA_LOST, SITE_LOST, Wording,
+    About, EDGE_LOST, EDGE_NOT_REPLACED, NO_CHANGES, REPLICA_LOST, SITE_LOST, Wording,
     describe_failure, find_wording,
 };
 use crate::series::{EdgeResponse, SeriesSource, fetch_series};
@@ -259,7 +261,12 @@ impl Check {
         for (key, (problem, reporters)) in groups {
             ranked.push(self.describe(problem, reporters, find_onset(&key)));
         }
-        ranked.sort_by_key(|(rank, problem)| (problem.effect != SITE_LOST, *rank));
+        // What keeps visitors from the site comes before its causes in the control plane.
+        ranked.sort_by_key(|(rank, problem)| {
+            let is_lost_host =
+                problem.effect == EDGE_NOT_REPLACED && problem.severity == "critical";
+            (problem.effect != SITE_LOST, !is_lost_host, *rank)
+        });
         ranked.into_iter().take(MAX_PROBLEMS).map(|(_, problem)| problem).collect()
     }
 
@@ -281,8 +288,8 @@ impl Check {
     fn choose_wording(&self, problem: &NodeProblem, reporter: &str) -> (usize, Wording) {
         let has_role = |name, role| self.find_node(name).is_some_and(|node| node.role == role);
         let origin_state = self.find_health(&problem.subject).map(|health| health.state);
-        let is_running =
-            self.find_node(&problem.subject).is_some_and(|it| it.probe == Probe::Ready);
+        let probe = self.find_node(&problem.subject).map(|node| node.probe);
+        let is_running = probe == Some(Probe::Ready);
         let is_served = matches!(self.visitors.reach, Reach::All | Reach::Some);
         find_wording(match problem.code.as_str() {
             "origin_unhealthy" | "breaker_open"
@@ -291,6 +298,8 @@ impl Check {
                 "origin_cut"
             }
             "edge_down" if is_running && is_served => "edge_cut",
+            // Without a majority, the replicas cannot mark it.
+            "edge_unreachable" if probe == Some(Probe::Failed) && !self.has_quorum() => "edge_down",
             NODE_DOWN if has_role(reporter, Role::Origin) => "origin_down",
             "breaker_open" if self.find_origin(&problem.subject).is_some_and(|it| it.shield) => {
                 "shield_breaker_open"
@@ -345,30 +354,6 @@ impl Check {
                 .split_once('/')
                 .filter(|_| kind == "origin")
                 .map(|(site, _)| site.to_owned()),
-        }
-    }
-
-    /// Whether too few replicas can store a change. In `ap` mode, one is enough.
-    fn lacks_majority(&self) -> bool {
-        let replicas = self.nodes.iter().filter(|node| node.role == Role::Control).count();
-        let failed = self.problems.iter().filter(|it| it.problem.code == "storage_failed").count();
-        let mut statuses = self.nodes.iter().filter_map(|node| node.replica.as_ref());
-        let is_ap = statuses.any(|replica| replica.consistency.to_string() == "ap");
-        let needed = if is_ap { 1 } else { replicas / 2 + 1 };
-        !self.has_quorum() || replicas < failed + needed
-    }
-
-    /// The effect of losing a node of this kind.
-    fn describe_loss(&self, kind: &str) -> &'static str {
-        match kind {
-            "edge" if !self.visitors.has_front_doors => {
-                "There is no front door to send its visitors to another edge."
-            }
-            "edge" => EDGE_LOST,
-            "replica" if self.lacks_majority() => NO_CHANGES,
-            "replica" => REPLICA_LOST,
-            "origin" => ORIGIN_LOST,
-            _ => FRONT_LOST,
         }
     }
 
@@ -430,9 +415,10 @@ impl Check {
             .filter_map(|from| Some(FailingLink { from: from.clone(), to: target?.to_owned() }));
         let blocks_site = self.blocks_site(&problem.code, affected.kind);
         let effect = match wording.effect {
-            _ if blocks_site => SITE_LOST,
+            _ if blocks_site => SITE_LOST.to_owned(),
+            NO_CHANGES => self.describe_refusals(),
             "" | EDGE_LOST | REPLICA_LOST => self.describe_loss(affected.kind),
-            effect => effect,
+            effect => effect.to_owned(),
         };
         // Other edges may just not have noticed yet, so the title only says where it was seen.
         let is_partial =
@@ -446,7 +432,7 @@ impl Check {
             problem: problem.clone(),
             severity: if wording.is_critical || blocks_site { "critical" } else { "warning" },
             title: title.replace("{}", &name),
-            effect: effect.to_owned(),
+            effect,
             impact: None,
             since: failing_since.unwrap_or(onset.since),
             since_exact: onset.is_exact || failing_since.is_some(),

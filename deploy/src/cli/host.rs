@@ -70,4 +70,10 @@ pub(crate) struct HostSetupArgs {
     /// The file to use otherwise, if ORIGIN and DOMAIN are set
     #[arg(long, value_name = "FILE")]
     pub(crate) default_site: PathBuf,
+    /// The settings of the replica, if the file exists
+    #[arg(long, value_name = "FILE")]
+    pub(crate) settings: Option<PathBuf>,
+    /// A path that exists once this host has had a cluster, and that outlasts its directories
+    #[arg(long, value_name = "PATH")]
+    pub(crate) marker: Option<PathBuf>,
 }

@@ -1,12 +1,14 @@
 //! `meridian host`: the commands behind `deploy/host.yaml`, which runs a replica and an edge.
 //!
-//! - [`setup`] creates both · [`settings`] the variables that it reads
+//! - [`setup`] creates both · [`settings`] the variables that it reads · [`checks`] what it
+//!   verifies before it applies the site
 //!
 //! # Invariants
 //! - A node that exists starts without waiting for anything else.
 //! - Only `setup` has the token of the host and both directories. The edge sees neither the token
 //!   nor the replica's secrets.
 
+mod checks;
 mod settings;
 mod setup;
 

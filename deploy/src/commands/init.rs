@@ -30,10 +30,13 @@ pub(crate) fn init_cluster(args: &InitArgs) -> Result<(), CommandError> {
     let address = node.build_address(&args.address)?;
     let source = args.restore.as_deref().zip(args.encryption_key_file.as_deref());
     let source = source.map(|(file, key_file)| Source::read(file, key_file)).transpose()?;
-    let (name, config) = match source.as_ref().and_then(|source| source.cluster.as_ref()) {
+    let (name, mut config) = match source.as_ref().and_then(|source| source.cluster.as_ref()) {
         Some(cluster) => adopt_cluster(&node, args, &address, cluster)?,
         None => create_cluster(&node, args, &address)?,
     };
+    if let Some(settings) = &args.node.settings {
+        config = node_config::copy_consistency(config, settings)?;
+    }
     let authority = CertDir::new(node.directory.secret("")).load_ca()?;
     let issued = authority
         .issue(&[name.as_str(), NodeRole::Control.name()], CERTIFICATE_LIFETIME, sys::wall())

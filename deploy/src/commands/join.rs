@@ -8,7 +8,7 @@
 
 pub(crate) mod new_node;
 pub(crate) mod node_config;
-mod settings;
+pub(crate) mod settings;
 
 use std::io;
 use std::net::TcpStream;
@@ -38,7 +38,8 @@ pub(crate) struct Token {
     pub(crate) role: JoinRole,
     /// The invitation is for an edge that is a shield.
     is_shield: bool,
-    fingerprint: String,
+    /// That of the cluster's CA.
+    pub(crate) fingerprint: String,
 }
 
 impl Token {

@@ -44,10 +44,14 @@ use crate::target::single_edge::SingleEdge;
 
 /// How long the control plane may hold a request while it waits for edges. Longer waits are split,
 /// so that the command can show the progress.
-const MAX_SERVER_WAIT: Duration = Duration::from_millis(250);
+const MAX_SERVER_WAIT: Duration = Duration::from_millis(500);
 
-/// Additional time for the response itself.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Additional time for the response itself, which may need several round trips between continents.
+/// It grows after a timeout, since a purge can wait behind a large change.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long the last attempt may exceed `--timeout`.
+const GRACE: Duration = Duration::from_secs(1);
 
 /// Delay before the first retry; doubles up to [`MAX_BACKOFF`].
 const MIN_BACKOFF: Duration = Duration::from_millis(25);
@@ -278,20 +282,25 @@ impl PendingPurge<'_> {
         let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         let mut is_uncertain = false;
         let mut no_quorum = None;
+        let mut response_timeout = RESPONSE_TIMEOUT;
         loop {
             let server_wait = self.time_left().clamp(Duration::from_millis(1), MAX_SERVER_WAIT);
             let target =
                 format!("/v1/purges?ack={}&timeout={}ms", self.goal.wait, server_wait.as_millis());
-            let control = self.control.clone().with_timeout(server_wait + RESPONSE_TIMEOUT);
+            let limit = server_wait + response_timeout.min(self.time_left() + GRACE);
+            let control = self.control.clone().with_timeout(limit);
             let error = match control.post_once(&target, body.clone(), &key).await {
                 Ok(receipt) => return Ok(receipt),
                 Err(error) => error,
             };
             is_uncertain |= error.may_have_applied();
+            let is_timeout = matches!(error, ClientError::Timeout { .. });
+            if is_timeout {
+                response_timeout = response_timeout.saturating_mul(2);
+            }
             let backoff = backoff.next_delay();
             if !error.is_retryable() || self.time_left() < backoff {
                 // The last attempt may have too little time to learn the cause.
-                let is_timeout = matches!(error, ClientError::Timeout { .. });
                 let error = no_quorum.filter(|_| is_timeout).unwrap_or(error);
                 return Err(if is_uncertain { self.unknown_outcome(&error) } else { error.into() });
             }
@@ -311,7 +320,8 @@ impl PendingPurge<'_> {
     }
 
     async fn fetch_progress(&self, id: &str) -> Result<PurgeView, ClientError> {
-        self.control.clone().with_timeout(RESPONSE_TIMEOUT).get(&format!("/v1/purges/{id}")).await
+        let limit = RESPONSE_TIMEOUT.min(self.time_left() + GRACE);
+        self.control.clone().with_timeout(limit).get(&format!("/v1/purges/{id}")).await
     }
 }
 

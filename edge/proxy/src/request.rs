@@ -2,7 +2,8 @@
 //!
 //! - [`handler`] takes requests from a connection
 //! - [`driver`] runs the phases on one [`session`], and applies the [`response_edits`] once
-//! - before the phases: [`reject`] invalid requests, and [`route`] the others to a site
+//! - before the phases: [`reject`] invalid requests, answer [`health`] checks, and [`route`] the
+//!   others to a site
 //! - the phases, in order: [`prepare`], [`check_access`], [`run_function`], [`lookup`],
 //!   [`check_miss`], [`start_fetch`]
 //! - [`hit`] serves from the cache, and [`wait`] awaits what a phase needs. The last phase hands the
@@ -27,6 +28,7 @@ mod delta;
 mod driver;
 mod edge_message;
 pub mod handler;
+mod health;
 mod hit;
 mod hit_extent;
 mod https;

@@ -37,9 +37,13 @@ use crate::control_plane::origin_probes::OriginProbes;
 use crate::control_plane::replica_connection::{
     EdgeCredentials, Replica, ReplicaConnection, ReplicaError, body_excerpt,
 };
+use crate::control_plane::replica_distances::ReplicaDistances;
 use crate::control_plane::site_updates::SiteRegistry;
 
 const CATCH_UP_POLL: Duration = Duration::from_millis(5);
+
+/// An AP replica that is in touch with all others lags behind them by less than this.
+const MAX_CONNECTED_STALE_MS: u64 = 2_000;
 
 /// The interval for what cannot wait for a long `heartbeat_interval`.
 pub(crate) const QUICK_INTERVAL: Duration = Duration::from_millis(250);
@@ -69,6 +73,7 @@ pub(crate) struct Heartbeats {
     /// Rate limits shared by all edges of the region.
     pub(crate) limits: Arc<LimitExchange>,
     pub(crate) origin_probes: Arc<OriginProbes>,
+    pub(crate) distances: Arc<ReplicaDistances>,
     /// By the name of the replica.
     pub(crate) contacts: Arc<Mutex<BTreeMap<String, Contact>>>,
 }
@@ -146,6 +151,22 @@ impl Heartbeats {
 
     pub(crate) fn set_contact(&self, replica: &Replica, contact: Contact) {
         self.contacts.lock().insert(replica.name.clone(), contact);
+    }
+
+    /// Records a ping that `replica` has answered itself, and counted as a heartbeat. The next one
+    /// is due after `interval`; a heartbeat follows if it is late.
+    pub(crate) fn record_ping(
+        &self,
+        replica: &Replica,
+        pong: &Pong,
+        sent_at: Instant,
+        interval: Duration,
+    ) {
+        let covered_until = Some(sys::now() + interval + interval / 4);
+        self.set_contact(replica, Contact { is_reachable: true, covered_until });
+        let time = self.edge.clock.mono().saturating_duration_since(sent_at);
+        self.distances.record_answer(&replica.name, time, pong.stale_ms < MAX_CONNECTED_STALE_MS);
+        self.distances.set_leader(&replica.name);
     }
 
     async fn run_for_replica(mut self, index: usize) {
@@ -231,8 +252,13 @@ impl Heartbeats {
     ) -> Result<Option<Pong>, ReplicaError> {
         let report = self.build_report(self.sequence.fetch_add(1, Ordering::Relaxed) + 1);
         let report = serde_json::to_vec(&report).map_err(invalid_json)?;
-        let body = post_report(replica, identity, connection, "beat", report).await?;
-        Ok(serde_json::from_slice(&body).ok())
+        let sent_at = sys::now();
+        let body = post_report(replica, identity, connection, "beat", report).await;
+        let body = body.inspect_err(|_| self.distances.record_failure(&replica.name))?;
+        let pong: Option<Pong> = serde_json::from_slice(&body).ok();
+        let time = sys::now().saturating_duration_since(sent_at);
+        self.distances.record_answer(&replica.name, time, pong.is_none());
+        Ok(pong)
     }
 
     /// Sends this edge's rate limit counts to a replica, and receives those of the other edges.

@@ -7,7 +7,7 @@
 //!
 //! The edge switches replicas when the stream fails, times out, or ends with a request to leave. It
 //! also does so if the stream lacks changes that a ping or heartbeat has reported: the replica may
-//! be partitioned from the others without knowing it.
+//! be partitioned from the others without knowing it. And it moves to a replica that saves a long way.
 //!
 //! # Invariants
 //! - A cursor is stored and acknowledged only after every change up to it has been applied.
@@ -18,6 +18,7 @@
 //! - The wire format limits the memory of a frame, and `meridian_edge_cache::purge::staleness` that of the
 //!   cursors.
 
+mod acks;
 mod batch;
 mod batching;
 mod resets;
@@ -29,7 +30,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use http_body_util::BodyExt;
 use meridian_config::units::NodeName;
 use meridian_control_node::backoff::Backoff;
@@ -46,7 +46,7 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
 use tokio::time::{sleep, timeout};
-use tracing::{debug, error, info, warn};
+use tracing::{error, info, warn};
 
 use crate::control_plane::peer_updates::PEERS_KEY;
 use crate::control_plane::purge_stream::batch::Batch;
@@ -54,22 +54,21 @@ use crate::control_plane::purge_stream::resets::SiteResets;
 use crate::control_plane::replica_connection::{
     CALL_TIMEOUT, EdgeCredentials, Replica, ReplicaConnection, ReplicaError,
 };
+use crate::control_plane::replica_distances::ReplicaDistances;
 use crate::control_plane::replica_rotation::ReplicaRing;
 use crate::control_plane::site_updates::{RouteDeclaration, SiteRegistry};
 
 /// Backoff between two streams.
 const MIN_PAUSE: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
+/// Backoff before a move to a faster replica.
+const MIN_MOVE_DELAY: Duration = Duration::from_secs(1);
+const MAX_MOVE_DELAY: Duration = Duration::from_secs(30);
 /// Max reconnect delay that a replica may request.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(30);
 /// The stream times out after this many heartbeat intervals without data, but not before
 /// [`CALL_TIMEOUT`].
 const MAX_MISSED_HEARTBEATS: u32 = 4;
-/// Min interval between acknowledgements; each covers all changes since the previous one.
-const ACK_INTERVAL: Duration = Duration::from_millis(10);
-/// (threshold, factor): after an acknowledgement that covers at least `threshold` purges, the next
-/// one waits `factor` times longer. An acknowledgement costs both sides as much as a dozen purges.
-const ACK_THROTTLE: (u64, u32) = (8, 4);
 /// Upper limit for the heartbeat interval that a replica announces.
 const MAX_HEARTBEAT: Duration = Duration::from_secs(60);
 /// The journal keeps the lineage among the registers, for a restart without the control plane. No
@@ -118,6 +117,7 @@ impl Progress {
 /// The replicas and the identity to use.
 pub(crate) struct ControlAccess<'a> {
     pub(crate) replicas: &'a [Replica],
+    pub(crate) distances: &'a ReplicaDistances,
     /// `None`: the edge is not registered now.
     pub(crate) identity: watch::Receiver<Option<Arc<EdgeCredentials>>>,
     /// Notified when a replica does not accept the identity.
@@ -127,6 +127,7 @@ pub(crate) struct ControlAccess<'a> {
 /// One replica and the identity to use.
 struct Session<'a> {
     replica: &'a Replica,
+    distances: &'a ReplicaDistances,
     identity: &'a EdgeCredentials,
 }
 
@@ -201,6 +202,7 @@ impl ChangeStream {
             ring.start_at(index);
         }
         let mut has_warned = false;
+        let mut move_delay = Backoff::new(MIN_MOVE_DELAY, MAX_MOVE_DELAY);
         loop {
             let current =
                 access.identity.wait_for(Option::is_some).await.map(|current| current.clone());
@@ -208,12 +210,16 @@ impl ChangeStream {
             else {
                 pending::<!>().await; // the registrar has ended: the edge is stopping
             };
-            let session = Session { replica, identity: &identity };
+            let session = Session { replica, distances: access.distances, identity: &identity };
             let (acks, ack_receiver) = watch::channel(None);
             let mut got_data = false;
             let result = tokio::select! {
                 result = self.read_stream(&session, &acks, &mut got_data) => result,
                 never = self.acknowledge(&session, ack_receiver) => match never {},
+                index = self.wait_for_better(&session, access.replicas, &mut move_delay) => {
+                    ring.start_at(index);
+                    continue;
+                }
                 _ = access.identity.changed() => continue, // registered again: use the new identity
             };
             self.edge.counters.stream_open.store(0, Ordering::Relaxed);
@@ -236,6 +242,35 @@ impl ChangeStream {
                 }
             };
             sleep(delay).await;
+        }
+    }
+
+    /// Waits until another of `replicas` would bring purges sooner, and returns its index. Its stream
+    /// may fail although it answers pings, so each move soon after another waits longer.
+    async fn wait_for_better(
+        &self,
+        session: &Session<'_>,
+        replicas: &[Replica],
+        delay: &mut Backoff,
+    ) -> usize {
+        let started_at = sys::now();
+        loop {
+            sleep(sys::align_period(MIN_MOVE_DELAY)).await;
+            if sys::now() > started_at + MAX_MOVE_DELAY {
+                delay.reset();
+            }
+            let find_better = || {
+                let is_ap = self.progress().merges_cursors;
+                let name = session.distances.find_better(&session.replica.name, is_ap)?;
+                replicas.iter().position(|replica| replica.name == name)
+            };
+            if self.cursor().is_none() || find_better().is_none() {
+                continue;
+            }
+            sleep(delay.next_delay()).await;
+            if let Some(index) = find_better() {
+                return index;
+            }
         }
     }
 
@@ -308,6 +343,10 @@ impl ChangeStream {
                 Ok(Some(chunk)) => {
                     let Ok(bytes) = chunk?.into_data() else { continue };
                     let frames = decoder.push(&bytes)?;
+                    if frames.is_empty() {
+                        // A large frame is on its way, which may take long on a narrow link.
+                        self.progress().last_progress = Some(self.edge.clock.mono());
+                    }
                     *got_data |= frames.iter().any(|frame| frame.cursor().is_some());
                     self.receive(&mut batch, frames, bytes.len()).await?
                 }
@@ -514,76 +553,6 @@ impl ChangeStream {
         self.edge.lag.mark_registered();
         if self.edge.counters.caught_up.swap(1, Ordering::Relaxed) == 0 {
             info!(target: "event", "purges and sites are up to date");
-        }
-    }
-
-    /// Acknowledges the progress of the stream. After a failure it sends the newest cursor, which
-    /// covers all earlier changes.
-    async fn acknowledge(
-        &self,
-        session: &Session<'_>,
-        mut ack_receiver: watch::Receiver<Option<Ack>>,
-    ) -> ! {
-        let mut connection = None;
-        let mut backoff = Backoff::new(MIN_PAUSE * 2, MAX_PAUSE);
-        let mut acked_count = self.edge.purger.applied_count();
-        handover::wait_for(Step::OldClosed).await;
-        loop {
-            if ack_receiver.changed().await.is_err() {
-                pending::<!>().await; // the stream has ended, and this task ends with it
-            }
-            loop {
-                let Some(ack) = ack_receiver.borrow_and_update().clone() else { break };
-                let is_reused = connection.is_some();
-                match self.send_ack(session, &mut connection, &ack).await {
-                    Ok(()) => {
-                        self.edge.counters.acks.fetch_add(1, Ordering::Relaxed);
-                        backoff.reset();
-                        let (threshold, factor) = ACK_THROTTLE;
-                        let is_flood =
-                            ack.applied_operations.saturating_sub(acked_count) >= threshold;
-                        acked_count = ack.applied_operations;
-                        sleep(ACK_INTERVAL * if is_flood { factor } else { 1 }).await;
-                        break;
-                    }
-                    // The replica may just have closed an idle connection, so retry at once.
-                    Err(error) if is_reused => {
-                        debug!(%error, "idle control connection closed");
-                        connection = None;
-                    }
-                    Err(error) => {
-                        warn!(replica = session.replica.name, %error, "cannot report applied purges to the replica");
-                        connection = None;
-                        let delay = rand::rng().random_range(Duration::ZERO..=backoff.next_delay());
-                        sleep(delay).await;
-                    }
-                }
-            }
-        }
-    }
-
-    async fn send_ack(
-        &self,
-        session: &Session<'_>,
-        connection: &mut Option<ReplicaConnection>,
-        ack: &Ack,
-    ) -> Result<(), ReplicaError> {
-        let json: Bytes = serde_json::to_vec(ack)
-            .map_err(|error| ReplicaError::InvalidResponse(error.to_string()))?
-            .into();
-        let conn = match connection {
-            Some(conn) => conn,
-            None => connection.insert(ReplicaConnection::open(session.replica).await?),
-        };
-        let EdgeCredentials { id, secret, .. } = session.identity;
-        let (status, body) = conn.post(&format!("/v1/edge/{id}/ack"), secret, json).await?;
-        if status.is_success() {
-            Ok(())
-        } else {
-            Err(ReplicaError::Rejected {
-                status,
-                body: crate::control_plane::replica_connection::body_excerpt(&body),
-            })
         }
     }
 }

@@ -157,6 +157,7 @@ impl Registrar {
             interval: self.interval,
             limits: Arc::new(LimitExchange::new()),
             origin_probes: Arc::default(),
+            distances: Arc::default(),
             contacts: Arc::default(),
         };
         let ring = ReplicaRing::new(heartbeats.replicas.len(), BACKOFF, &mut rand::rng());
@@ -173,6 +174,7 @@ impl Registrar {
         loop {
             let access = || ControlAccess {
                 replicas: &heartbeats.replicas,
+                distances: &heartbeats.distances,
                 identity: self.identity.subscribe(),
                 identity_rejected: &self.identity_rejected,
             };
@@ -412,11 +414,9 @@ impl Registrar {
                         self.seeder.wake();
                     }
                     if pong.counted && !connection.is_misdirected {
-                        // The next ping is due after `usual`; a heartbeat follows if it is late.
-                        let covered_until = Some(sys::now() + usual + usual / 4);
-                        heartbeats
-                            .set_contact(replica, Contact { is_reachable: true, covered_until });
+                        heartbeats.record_ping(replica, &pong, sent_at, usual);
                     }
+                    self.edge.counters.is_withdrawn.store(pong.withdrawn, Ordering::Relaxed);
                     *heartbeats.origin_probes.requested.lock() = pong.probe_origin.take();
                     leader = pong.leader.take();
                     interval = usual.min(self.find_ping_deadline(&pong).max(QUICK_INTERVAL));

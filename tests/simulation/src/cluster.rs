@@ -100,7 +100,7 @@ pub(crate) enum Broken {
 }
 
 /// All faults by name.
-const BROKEN: [(&str, Broken); 15] = [
+const BROKEN: [(&str, Broken); 16] = [
     ("local-reads", Broken::LocalReads),
     ("lying-disks", Broken::LyingDisks),
     ("bookmark-first", Broken::Replicas(fault_injection::InjectedFault::BookmarkFirst)),
@@ -112,6 +112,7 @@ const BROKEN: [(&str, Broken); 15] = [
     ("vote-at-once", Broken::Replicas(fault_injection::InjectedFault::VoteWithoutRecovery)),
     ("blind-rollouts", Broken::Replicas(fault_injection::InjectedFault::BlindRollouts)),
     ("no-lineage", Broken::Replicas(fault_injection::InjectedFault::NoLineage)),
+    ("size-ignored", Broken::Replicas(fault_injection::InjectedFault::SizeIgnored)),
     ("old-origin-kept", Broken::OldOriginKept),
     ("no-probes", Broken::NoProbes),
     ("no-staleness", Broken::NoStaleness),
@@ -119,10 +120,12 @@ const BROKEN: [(&str, Broken); 15] = [
 ];
 
 impl Broken {
-    /// The faults that apply to this consistency.
-    pub(crate) fn names(classes: Consistency) -> impl Iterator<Item = &'static str> {
-        let always = ["never-reopened", "hasty-clock", "no-probes"];
-        Self::names_of_mode(classes).iter().copied().chain(always)
+    /// The faults that apply to this consistency and scenario.
+    pub(crate) fn names(classes: Consistency, is_distant: bool) -> Vec<&'static str> {
+        if is_distant {
+            return vec!["size-ignored"];
+        }
+        [Self::names_of_mode(classes), &["never-reopened", "hasty-clock", "no-probes"]].concat()
     }
 
     /// Seeds that are likely to catch a variant that few do. They only shorten the search.
@@ -189,27 +192,34 @@ pub(crate) fn hosts(
 ) {
     std::fs::write(folder.join("token"), TOKEN).expect("the folder is ours");
     for name in controls() {
-        let config = control_config(name, folder, seed, classes);
-        sim.host(*name, move || {
-            let config = config.clone();
-            async move {
-                meridian_control::run(config, CancellationToken::new()).await?;
-                Ok(())
-            }
-        });
+        add_replica(sim, control_config(name, folder, seed, classes));
     }
     for (&name, region) in edges().iter().zip(REGIONS) {
-        let config = edge_config(name, region, folder, &format_shield(name, folder, seed, broken));
-        sim.host(name, move || {
-            let config = config.clone();
-            async move {
-                meridian_edge::run(config, CancellationToken::new()).await?;
-                Ok(())
-            }
-        });
+        let shield = format_shield(name, folder, seed, broken);
+        add_edge(sim, edge_config(name, region, folder, &shield));
     }
     let recorder = Rc::clone(recorder);
     sim.host("origin", move || origin(Rc::clone(&recorder), seed));
+}
+
+pub(crate) fn add_replica(sim: &mut Sim<'_>, config: Control) {
+    sim.host(config.name.to_string(), move || {
+        let config = config.clone();
+        async move {
+            meridian_control::run(config, CancellationToken::new()).await?;
+            Ok(())
+        }
+    });
+}
+
+pub(crate) fn add_edge(sim: &mut Sim<'_>, config: Edge) {
+    sim.host(config.name.to_string(), move || {
+        let config = config.clone();
+        async move {
+            meridian_edge::run(config, CancellationToken::new()).await?;
+            Ok(())
+        }
+    });
 }
 
 /// Whether replicas keep so few operations in this run that cuts outlast their logs.
@@ -243,7 +253,12 @@ fn format_shield(name: &str, folder: &Path, seed: u64, broken: Broken) -> String
     tables
 }
 
-fn control_config(name: &str, folder: &Path, seed: u64, classes: Consistency) -> Control {
+pub(crate) fn control_config(
+    name: &str,
+    folder: &Path,
+    seed: u64,
+    classes: Consistency,
+) -> Control {
     let (keep, absent) = match (classes.purges, is_forgetful(seed, classes)) {
         (Engine::Cp, _) => (400, 1),
         (Engine::Ap, false) => (100_000, 1),
@@ -264,7 +279,7 @@ fn control_config(name: &str, folder: &Path, seed: u64, classes: Consistency) ->
     Control { consistency: classes, ..config.expect("the text above is a configuration") }
 }
 
-fn edge_config(name: &str, region: &str, folder: &Path, shield: &str) -> Edge {
+pub(crate) fn edge_config(name: &str, region: &str, folder: &Path, shield: &str) -> Edge {
     let (replicas, folder) = (format!("{:?}", controls()), folder.display());
     let peers: String =
         controls().iter().map(|peer| format!("{peer} = \"{}\"\n", control(peer))).collect();

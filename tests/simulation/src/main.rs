@@ -8,6 +8,7 @@
 //! tests/simulation/run                 sixty seeds
 //! tests/simulation/run --seeds 2000    more of them
 //! tests/simulation/run --seed 7        one of them, with its log
+//! tests/simulation/run --distance      three regions with long and narrow links: see `distance`
 //! tests/simulation/run --must-fail     runs that are broken on purpose, and must be caught
 //! tests/simulation/run --consistency ap the same with replicas that answer each for itself; or with a
 //!                                      mix of both, such as purges=ap,config=cp
@@ -28,6 +29,7 @@
 
 mod client;
 mod cluster;
+mod distance;
 mod nemesis;
 mod oracle;
 mod play;

@@ -11,6 +11,7 @@ use rand::rngs::StdRng;
 use crate::cluster::{
     Broken, Folder, PEACE, TROUBLE, choose_hosts, controls, has_stalls, hosts, is_forgetful,
 };
+use crate::distance;
 use crate::nemesis::{LATENCY, Nemesis};
 use crate::quiet::QUIET;
 use crate::recorder::Recorder;
@@ -19,12 +20,16 @@ use crate::script;
 use crate::stalls::Stalls;
 use crate::verdict::{self, Report};
 
-/// Runs `seed`.
-pub(crate) fn play(seed: u64, broken: Option<&str>, classes: Consistency) -> Report {
+/// Runs `seed`, in the scenario of [`distance`] if `is_distant`.
+pub(crate) fn play(
+    seed: u64,
+    broken: Option<&str>,
+    classes: Consistency,
+    is_distant: bool,
+) -> Report {
     let Some(broken) = Broken::named(broken) else {
         return Report::of(&Recorder::default(), vec![format!("{broken:?} is no way to break it")]);
     };
-    choose_hosts(seed, classes);
     let folder = Folder::made();
     let chance = StdRng::seed_from_u64(seed);
     mad_turmoil::rand::set_rng(StdRng::seed_from_u64(seed));
@@ -33,27 +38,28 @@ pub(crate) fn play(seed: u64, broken: Option<&str>, classes: Consistency) -> Rep
     recorder.forgetful.set(is_forgetful(seed, classes));
     let mut sim = turmoil::Builder::new()
         .rng_seed(seed)
-        .simulation_duration(TROUBLE + PEACE + QUIET)
+        .simulation_duration(if is_distant { distance::DURATION } else { TROUBLE + PEACE + QUIET })
         .tick_duration(Duration::from_millis(2))
         .min_message_latency(Duration::from_millis(1))
         .max_message_latency(LATENCY)
         .tcp_capacity(65_536)
         .build();
+    if let Broken::Replicas(what) = broken {
+        inject(what);
+    }
+    if is_distant {
+        distance::play_distance(&mut sim, &folder.0, &recorder, seed, classes);
+        return Report::of(&recorder, recorder.faults.take());
+    }
+    choose_hosts(seed, classes);
     hosts(&mut sim, &folder.0, &recorder, seed, broken, classes);
     script::begin(&mut sim, &recorder, seed, broken, classes);
     if has_rollouts(seed, classes) {
         rollouts::begin(&mut sim, &recorder, seed);
     }
     verdict::begin(&mut sim, &recorder, seed, broken, classes);
-    match broken {
-        Broken::LyingDisks => controls().iter().for_each(|name| ignore_syncs(&folder.0.join(name))),
-        Broken::Replicas(what) => inject(what),
-        Broken::Nothing
-        | Broken::NoProbes
-        | Broken::OldOriginKept
-        | Broken::LocalReads
-        | Broken::NoStaleness
-        | Broken::LastWriteWins => {}
+    if broken == Broken::LyingDisks {
+        controls().iter().for_each(|name| ignore_syncs(&folder.0.join(name)));
     }
     let mut nemesis = Nemesis::new(chance, folder.0.clone(), classes);
     let mut stalls = has_stalls(seed).then(|| Stalls::begin(&mut sim, &recorder, seed));

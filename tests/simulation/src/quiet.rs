@@ -151,7 +151,7 @@ async fn replace_origin(recorder: &Recorder, hop: Hop, broken: Broken) {
 }
 
 /// The leader; any replica if there is none.
-async fn find_leader() -> &'static str {
+pub(crate) async fn find_leader() -> &'static str {
     let status = to(controls()[0], "GET", "/v1/status").send(PATIENCE).await;
     let status = status.map(|status| status.json()).unwrap_or_default();
     controls().iter().copied().find(|name| status["leader"] == *name).unwrap_or(controls()[0])

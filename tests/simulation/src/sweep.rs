@@ -27,6 +27,9 @@ struct Arguments {
     /// Consistency of the data classes, as in `meridian up`
     #[arg(long, default_value = "cp")]
     consistency: Consistency,
+    /// Run three regions with long and narrow links, and demand progress after each fault
+    #[arg(long)]
+    distance: bool,
     /// Inject a fault: the run must fail
     #[arg(long)]
     broken: Option<String>,
@@ -51,7 +54,7 @@ pub(crate) fn main() -> ExitCode {
 /// Whether each fault is detected by one of the seeds.
 fn caught(arguments: &Arguments) -> ExitCode {
     let mut code = ExitCode::SUCCESS;
-    for name in Broken::names(arguments.consistency) {
+    for name in Broken::names(arguments.consistency, arguments.distance) {
         let arguments = Arguments { broken: Some(name.to_owned()), ..arguments.clone() };
         let seeds = arguments.from..arguments.from.saturating_add(arguments.seeds);
         let likely = Broken::list_likely_seeds(name);
@@ -99,7 +102,7 @@ fn one(seed: u64, arguments: &Arguments) -> ExitCode {
             .init();
     }
     end_at_a_panic();
-    let report = play(seed, arguments.broken.as_deref(), arguments.consistency);
+    let report = play(seed, arguments.broken.as_deref(), arguments.consistency, arguments.distance);
     say(&report.line(seed));
     for fault in &report.faults {
         say(&format!("  seed {seed}: {fault}"));
@@ -127,6 +130,7 @@ impl Run {
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["--quiet", "--seed", &seed.to_string()]);
         command.args(["--consistency", &arguments.consistency.to_string()]);
+        command.args(arguments.distance.then_some("--distance"));
         if let Some(broken) = &arguments.broken {
             command.args(["--broken", broken]);
         }
@@ -156,8 +160,9 @@ fn many(arguments: &Arguments) -> ExitCode {
         Ok(failed) => {
             say(&format!("{} of {} seeds failed: {failed:?}", failed.len(), arguments.seeds));
             let how = arguments.consistency;
+            let flag = if arguments.distance { " --distance" } else { "" };
             say(&format!(
-                "one of them again, with its log: tests/simulation/run --consistency {how} --seed N"
+                "one of them again, with its log: tests/simulation/run --consistency {how}{flag} --seed N"
             ));
             ExitCode::FAILURE
         }

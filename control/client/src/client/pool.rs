@@ -116,7 +116,13 @@ impl Pool {
         Ok(response)
     }
 
-    fn take(&self, key: &str) -> Option<Connection> {
+    /// Whether `key` has an idle connection.
+    pub fn has_idle(&self, key: &str) -> bool {
+        self.idle.lock().contains_key(key)
+    }
+
+    /// Takes the connection that was idle for longest, so that few calls keep several open.
+    pub fn take(&self, key: &str) -> Option<Connection> {
         let now = sys::now();
         let mut servers = self.idle.lock();
         let connections = servers.get_mut(key)?;
@@ -124,14 +130,15 @@ impl Pool {
             now.saturating_duration_since(idle.since) < self.idle_timeout
                 && idle.connection.is_open()
         });
-        let newest = connections.pop();
+        let oldest = (!connections.is_empty()).then(|| connections.remove(0));
         if connections.is_empty() {
             servers.remove(key);
         }
-        newest.map(|idle| idle.connection)
+        oldest.map(|idle| idle.connection)
     }
 
-    fn put(&self, key: &str, connection: Connection) {
+    /// Keeps a connection whose last response was read to its end.
+    pub fn put(&self, key: &str, connection: Connection) {
         let mut servers = self.idle.lock();
         if servers.len() >= MAX_SERVERS || !connection.is_open() {
             // Evicts servers whose connections are all closed: `take` may never be called for them

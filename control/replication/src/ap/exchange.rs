@@ -3,7 +3,7 @@
 //! An exchange is one request and its response, and syncs in both directions: each side sends what
 //! the other is missing. Operations of third replicas are included, so that replicas without a
 //! direct link get them too. A peer's last response also proves that it is alive; there is no other
-//! failure detector.
+//! failure detector. [`schedule`] decides when an exchange starts.
 //!
 //! # Invariants
 //! - A message starts at a position up to which the receiver has everything, in the local arrival
@@ -11,7 +11,9 @@
 //! - Operations that a response confirms are on that replica's disk.
 //! - Peers are addressed by name through `[peers]`, so that tests can cut a link.
 
-use std::collections::BTreeMap;
+mod schedule;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -26,8 +28,6 @@ use meridian_control_node::tokens::{Fingerprint, format_bearer};
 use meridian_control_wire::secret::Secret;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
 
 use crate::ap::log::Log;
 use crate::ap::message::{COPY_PATH, EXCHANGE_PATH, EdgeAck, Message, MessageHeader};
@@ -40,9 +40,6 @@ use crate::net::replica_client::{CallError, ReplicaClient};
 use crate::store::OperationError;
 use crate::version::{BASE_VERSION, MemberVersions, VERSION};
 
-/// Max time between two comparisons with another replica. New changes are sent at once.
-const EXCHANGE_INTERVAL: Duration = Duration::from_millis(200);
-
 /// Max bytes of the operations in a message. A single operation always fits.
 const MESSAGE_SIZE: usize = 4 << 20;
 
@@ -51,10 +48,6 @@ pub const MAX_MESSAGE_SIZE: usize = 2 * MESSAGE_SIZE + (8 << 20);
 
 /// Min time between two reports of edge acknowledgements to a peer.
 const GOSSIP_INTERVAL: Duration = Duration::from_millis(25);
-
-/// Operations without a waiting client are batched for this time. So a burst causes a few hundred
-/// exchanges per second, not one per operation.
-const BATCH_DELAY: Duration = Duration::from_millis(4);
 
 /// Tracks how far edges have applied purges, for exchange with other replicas.
 pub trait AckExchange: Debug + Send + Sync {
@@ -86,6 +79,8 @@ pub struct Exchange {
     pub secret: Option<Fingerprint>,
     bearer: Option<HeaderValue>,
     peer_table: Mutex<PeerTable>,
+    /// The names in the peer table.
+    others: watch::Sender<BTreeSet<NodeName>>,
     /// Notified when the peer table changes.
     peers_changed: watch::Sender<u64>,
     /// Notified when other replicas should be contacted immediately.
@@ -135,7 +130,8 @@ impl Exchange {
         limits: Ap,
         secret: Option<&Secret>,
     ) -> Self {
-        let peer_table = PeerTable::new(others);
+        let others = BTreeSet::from_iter(others);
+        let peer_table = PeerTable::new(others.clone());
         log.set_common_vector(peer_table.common_vector());
         Self {
             name,
@@ -146,11 +142,25 @@ impl Exchange {
             secret: secret.map(|secret| Fingerprint::from_secret(secret.expose())),
             bearer: secret.and_then(|secret| format_bearer(secret.expose())),
             peer_table: Mutex::new(peer_table),
+            others: watch::Sender::new(others),
             peers_changed: watch::Sender::new(0),
             urgent: watch::Sender::new(0),
             new_operations: watch::Sender::new(0),
             acks: OnceLock::new(),
         }
+    }
+
+    /// Replaces the list of replicas, in a cluster that others join and leave.
+    pub fn set_replicas(&self, replicas: impl IntoIterator<Item = NodeName>) {
+        let others = BTreeSet::from_iter(replicas.into_iter().filter(|name| *name != self.name));
+        let common = {
+            let mut peer_table = self.peer_table();
+            peer_table.set_peers(&others);
+            peer_table.common_vector()
+        };
+        self.log.set_common_vector(common);
+        self.others.send_replace(others);
+        notify(&self.peers_changed);
     }
 
     /// Enables the exchange of edge acknowledgements.
@@ -196,59 +206,7 @@ impl Exchange {
     ) -> bool {
         let mut peers_changed = self.peers_changed.subscribe();
         let satisfied = peers_changed.wait_for(|_| predicate(&self.peer_table()));
-        matches!(tokio::time::timeout(timeout, satisfied).await, Ok(Ok(_)))
-    }
-
-    /// Exchanges with every other replica until `stop`.
-    pub async fn run(self: Arc<Self>, stop: CancellationToken) {
-        let names: Vec<NodeName> =
-            self.peer_table().peers().map(|(name, _)| name.clone()).collect();
-        let mut tasks = JoinSet::new();
-        for name in names {
-            let this = Arc::clone(&self);
-            tasks.spawn(async move { this.run_peer(&name).await });
-        }
-        // Both sides store operations before confirming them, so cancelling an exchange loses
-        // nothing.
-        drop(stop.run_until_cancelled(tasks.join_next()).await);
-        stop.cancelled().await;
-    }
-
-    async fn run_peer(&self, name: &NodeName) {
-        let mut urgent = self.urgent.subscribe();
-        let mut new_operations = self.new_operations.subscribe();
-        let mut gossip = GossipState::default();
-        loop {
-            urgent.mark_unchanged();
-            new_operations.mark_unchanged();
-            let result = self.exchange_once(name, &mut gossip).await;
-            if self.peer_table().set_reachable(name, result.is_ok()) {
-                match &result {
-                    Ok(_) => tracing::info!(peer = %name, "replica reachable"),
-                    Err(error) => {
-                        tracing::warn!(%error, peer = %name, "replica unreachable");
-                    }
-                }
-            }
-            notify(&self.peers_changed);
-            let pause =
-                sys::jittered(if gossip.is_deferred { GOSSIP_INTERVAL } else { EXCHANGE_INTERVAL });
-            match result {
-                Ok(false) => {} // there is more to send
-                Ok(true) => {
-                    // Changes missed here are noticed the next time.
-                    tokio::select! {
-                        _ = urgent.changed() => {}
-                        () = wait_for_batch(&mut new_operations) => {}
-                        () = tokio::time::sleep(pause) => {}
-                    }
-                }
-                Err(_) => {
-                    gossip = GossipState::default(); // it is unknown what the peer received
-                    tokio::time::sleep(pause).await;
-                }
-            }
-        }
+        matches!(self.peers.links.start_deadline(timeout).run(satisfied).await, Some(Ok(_)))
     }
 
     /// Runs one exchange. Returns whether both sides are up to date. `gossip` tracks the edge
@@ -256,17 +214,12 @@ impl Exchange {
     async fn exchange_once(
         &self,
         name: &NodeName,
-        gossip: &mut GossipState,
+        gossip: &Mutex<GossipState>,
     ) -> Result<bool, ExchangeError> {
         let started_at = sys::now();
         let peer_vector = self.peer_table().vector(name);
         let mut message = self.build_message(peer_vector).await?;
-        let is_due = |last| started_at.saturating_duration_since(last) >= GOSSIP_INTERVAL;
-        gossip.is_deferred = !gossip.sent_at.is_none_or(is_due);
-        if let Some(acks) = self.acks.get().filter(|_| !gossip.is_deferred) {
-            gossip.sent_at = Some(started_at);
-            message.head.received = acks.collect_updates(&mut gossip.reported);
-        }
+        message.head.received = self.collect_acks(&mut gossip.lock(), started_at);
         let sent_all = message.head.whole || message.head.far;
         let peer_needs_copy = message.head.far;
         let limit = self.limits.rpc_timeout.get();
@@ -283,6 +236,15 @@ impl Exchange {
             self.peer_table().record_full_sync(name, started_at);
         }
         Ok(sent_all && (is_complete || needs_copy))
+    }
+
+    fn collect_acks(&self, gossip: &mut GossipState, now: Instant) -> Vec<EdgeAck> {
+        let is_due = |last| now.saturating_duration_since(last) >= GOSSIP_INTERVAL;
+        gossip.is_deferred = !gossip.sent_at.is_none_or(is_due);
+        let Some(acks) = self.acks.get().filter(|_| !gossip.is_deferred) else { return Vec::new() };
+        let updates = acks.collect_updates(&mut gossip.reported);
+        gossip.sent_at = (!updates.is_empty()).then_some(now);
+        updates
     }
 
     /// Builds the message for a peer with this version vector.
@@ -457,13 +419,6 @@ impl Exchange {
         }
         self.sync_now();
         self.wait_until(is_synced, self.limits.quorum_timeout.get()).await
-    }
-}
-
-/// Waits for new operations, and then for the batching delay.
-async fn wait_for_batch(new_operations: &mut watch::Receiver<u64>) {
-    if new_operations.changed().await.is_ok() {
-        tokio::time::sleep(BATCH_DELAY).await;
     }
 }
 

@@ -60,7 +60,7 @@ pub async fn open(
     };
     let id = replica_id(&name, sys::random_u64());
     let engine = select_engine(config.consistency);
-    let is_single = config.replicas.iter().all(|replica| *replica == name);
+    let is_single = config.join.is_none() && config.replicas.iter().all(|replica| *replica == name);
     let log = sys::blocking(move || {
         let mut log = Log::open(&disk, engine, &id, |old| is_id_of(old, &name), limits, watcher)?;
         if is_single {

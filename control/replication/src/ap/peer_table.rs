@@ -7,7 +7,7 @@
 //!   then.
 //! - Everything that a peer reports is on its disk.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use meridian_config::units::NodeName;
@@ -40,6 +40,14 @@ impl PeerTable {
     /// Creates a table with no information about `peers` yet.
     pub(crate) fn new(peers: impl IntoIterator<Item = NodeName>) -> Self {
         Self { peers: peers.into_iter().map(|name| (name, PeerState::default())).collect() }
+    }
+
+    /// Adds and removes peers, and keeps what is known about the others.
+    pub(crate) fn set_peers(&mut self, names: &BTreeSet<NodeName>) {
+        self.peers.retain(|name, _| names.contains(name));
+        for name in names {
+            self.peers.entry(name.clone()).or_default();
+        }
     }
 
     /// The other replicas by name.

@@ -390,6 +390,7 @@ impl ControlStore for ApStore {
             applied: state.last,
             snapshot: state.low_water,
             is_healthy: state.is_healthy,
+            is_stalled: false,
         })
     }
 }

@@ -263,6 +263,7 @@ impl ControlStore for EtcdStore {
             peers.push(peer(&self.name));
         }
         Some(ReplicationView {
+            is_stalled: false,
             role: if self.leader_term().is_some() { "leader" } else { "follower" },
             term: self.leader_term().unwrap_or(0),
             leader: observer.clone(),

@@ -326,15 +326,18 @@ impl Replication {
         let mut peers: Vec<PeerView> = membership.nodes().map(peer).collect();
         peers.sort_by(|a, b| a.name.cmp(&b.name));
         let leader = metrics.current_leader.and_then(|leader| membership.get_node(&leader));
+        let committed = index(&metrics.cluster_committed);
+        let overdue = self.client.overdue_index.load(Ordering::Relaxed);
         ReplicationView {
             role,
             term: metrics.current_term,
             leader: leader.map(|replica| replica.name.clone()),
             peers,
-            committed: index(&metrics.cluster_committed),
+            committed,
             applied: index(&metrics.last_applied),
             snapshot: index(&metrics.snapshot),
             is_healthy: metrics.running_state.is_ok(),
+            is_stalled: role == "leader" && (committed + 1..=last).contains(&overdue),
         }
     }
 }

@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, StatusCode};
-use http_body_util::{BodyExt, Limited};
 use meridian_config::hex;
 use meridian_config::units::NodeName;
 use meridian_control_node::query::find_params;
@@ -107,13 +106,9 @@ impl RaftListener {
             Rpc::Snapshot => self.client.limits.snapshot_timeout.get(),
             _ => self.client.limits.rpc_timeout.get().saturating_mul(2),
         };
-        let body = Limited::new(request.into_body(), self.body_size).collect();
-        let body = tokio::time::timeout(timeout, body).await.map_err(|_elapsed| {
-            ApiError::new(ErrorCode::RequestTimeout, format!("incomplete body after {timeout:?}"))
-        })?;
-        let body = body
-            .map_err(|error| ApiError::new(ErrorCode::BadRequest, format!("the body: {error}")))?
-            .to_bytes();
+        let links = &self.client.peers.links;
+        let key = "twice raft.message_size";
+        let body = links.receive_body(request.into_body(), self.body_size, key, timeout).await?;
         if body.len() > MAX_CONTROL_MESSAGE
             && rpc != Rpc::Transfer
             && self.space.is_write_blocked(sys::now())

@@ -7,11 +7,12 @@
 //! - The committed index is sent with the next entries, or alone after [`COMMIT_NOTICE_DELAY`].
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
-use http::{HeaderValue, Request, Response, StatusCode};
+use http::{HeaderValue, StatusCode};
 use meridian_config::control::raft::Raft as Limits;
 use meridian_config::units::NodeName;
 use meridian_control_node::replica_names::record_name;
@@ -27,10 +28,7 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
-use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use tokio::sync::oneshot;
-use tokio::task::JoinSet;
 
 use crate::machine::Machine;
 use crate::metrics::RaftMetrics;
@@ -50,13 +48,6 @@ const MAX_RESPONSE_SIZE: usize = 64 << 10;
 /// next one within this time.
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(1);
 
-/// How long a call may continue on a busy machine after its caller has given up.
-const LATE_CALL_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Max calls that continue after their caller has given up; further ones are cancelled with their
-/// callers.
-const MAX_LATE_CALLS: usize = 32;
-
 /// Sends messages to other replicas.
 #[derive(Debug)]
 pub struct PeerClient {
@@ -74,8 +65,8 @@ pub struct PeerClient {
     /// Restricts voting while this replica may have lost log entries.
     pub(crate) vote_guard: VoteGuard,
     pub(crate) stalls: Stalls,
-    /// Calls that may outlast their callers: see [`PeerClient::exchange`].
-    pub(crate) late_calls: Mutex<JoinSet<()>>,
+    /// The last log entry when a write of this leader last timed out.
+    pub(crate) overdue_index: AtomicU64,
 }
 
 /// This replica does not vote yet.
@@ -95,6 +86,14 @@ pub(crate) enum RpcError {
 }
 
 impl PeerClient {
+    /// How recent the last contact must be for a write to go ahead without a check. A check lets a
+    /// replica that was just cut off refuse the write, whose result would be unknown otherwise. At
+    /// a distance it would double the time of every write, so it waits for a missed heartbeat.
+    pub(crate) fn find_max_silence(&self, is_distant: bool) -> Duration {
+        let heartbeat = self.limits.heartbeat.get();
+        if is_distant { heartbeat * 2 } else { heartbeat / 4 }
+    }
+
     /// Whether a leader may still hold a lease from before the restart.
     pub(crate) fn has_outstanding_lease(&self) -> bool {
         #[cfg(feature = "simulation")]
@@ -104,8 +103,8 @@ impl PeerClient {
         self.lease_until.is_some_and(|until| sys::now() < until)
     }
 
-    /// Sends `body` to the replica `name`, which must be the node `to`, and returns its response
-    /// within `limit`.
+    /// Sends `body` to the replica `name`, which must be the node `to`, and returns its response.
+    /// `limit` is as in [`ReplicaClient::call`].
     pub(crate) async fn send_rpc<T: DeserializeOwned>(
         &self,
         name: &NodeName,
@@ -123,44 +122,6 @@ impl PeerClient {
         result
     }
 
-    /// Sends a request, and waits up to `limit` for the response.
-    ///
-    /// A timeout closes the connection, and on a busy machine a new TLS handshake takes longer than
-    /// the heartbeat timeout, so no message would ever arrive again. On a busy machine the call
-    /// therefore continues in the background, which delivers the message and keeps the connection
-    /// for the next one.
-    async fn exchange(
-        &self,
-        name: &NodeName,
-        request: Request<Bytes>,
-        limit: Duration,
-    ) -> Result<Response<Bytes>, CallError> {
-        let may_be_late = limit < LATE_CALL_TIMEOUT && self.stalls.is_busy(sys::now());
-        if !may_be_late || self.count_late_calls() >= MAX_LATE_CALLS {
-            return self.peers.call(name, request, MAX_RESPONSE_SIZE, limit).await;
-        }
-        let (sender, response) = oneshot::channel();
-        let peers = Arc::clone(&self.peers);
-        let peer = name.clone();
-        self.late_calls.lock().spawn(async move {
-            drop(
-                sender.send(peers.call(&peer, request, MAX_RESPONSE_SIZE, LATE_CALL_TIMEOUT).await),
-            );
-        });
-        match tokio::time::timeout(limit, response).await {
-            Ok(Ok(response)) => response,
-            Ok(Err(_)) | Err(_) => {
-                Err(CallError::TimedOut { name: name.clone(), sent: true, limit })
-            }
-        }
-    }
-
-    fn count_late_calls(&self) -> usize {
-        let mut calls = self.late_calls.lock();
-        while calls.try_join_next().is_some() {}
-        calls.len()
-    }
-
     async fn call<T: DeserializeOwned>(
         &self,
         name: &NodeName,
@@ -176,7 +137,7 @@ impl PeerClient {
         let envelope =
             Envelope { to, from, cluster: self.machine.cluster(), required_version, bearer };
         let request = rpc::build_request(rpc, query, envelope, body);
-        let response = self.exchange(name, request, limit).await?;
+        let response = self.peers.call(name, request, MAX_RESPONSE_SIZE, limit).await?;
         if response.status() != StatusCode::OK {
             let status = response.status();
             let what = String::from_utf8_lossy(response.body());
@@ -265,7 +226,8 @@ impl PeerConnection {
         self.request(rpc, rpc::encode_body(request), RPCTypes::Vote, limit).await
     }
 
-    /// Sends a snapshot in chunks, and then requests its installation.
+    /// Sends a snapshot in chunks, and then requests its installation. Each step has its own timeout,
+    /// so that a snapshot of any size arrives over a narrow link.
     async fn send_snapshot(
         &self,
         vote: VoteOf<TypeConfig>,
@@ -397,16 +359,9 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let limit = self.client.limits.snapshot_timeout.get();
         // The other replica drops an unfinished transfer when the next one begins.
         tokio::select! {
-            sent = tokio::time::timeout(limit, self.send_snapshot(vote, snapshot)) => {
-                sent.unwrap_or_else(|_elapsed| {
-                    let (id, target) = (self.client.node, self.target);
-                    let action = RPCTypes::InstallSnapshot;
-                    Err(StreamingError::Timeout(Timeout { action, id, target, timeout: limit }))
-                })
-            }
+            sent = self.send_snapshot(vote, snapshot) => sent,
             closed = cancel => Err(StreamingError::Closed(closed)),
         }
     }

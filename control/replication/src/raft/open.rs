@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use meridian_config::control::Control;
 use meridian_control_node::replica_names::record_name;
@@ -85,7 +85,7 @@ pub async fn open(
         lease_until,
         peer_versions: PeerVersions::default(),
         vote_guard: VoteGuard::new(log.is_copy()),
-        late_calls: Mutex::default(),
+        overdue_index: AtomicU64::default(),
         stalls: Stalls::new(limits.election_max.get()),
     });
     let settings = raft_config(&limits, config.replicas.len()).validate();
@@ -211,7 +211,7 @@ fn align_log(
 
 /// Max size of a message body, large enough for any single entry.
 fn max_body_size(config: &Control) -> usize {
-    let entry = MAX_BATCH_SIZE + config.limits.body_size.to_usize();
+    let entry = MAX_BATCH_SIZE + config.max_history_size();
     config.raft.message_size.to_usize().max(entry).saturating_mul(2)
 }
 

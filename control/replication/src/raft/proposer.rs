@@ -4,14 +4,15 @@
 //! - Each leadership begins a new incarnation with its first command, so that no cursor can belong
 //!   to a lost history. A batch is proposed only within the leadership that it was made for.
 //! - A command gets its result after it was applied, or is rejected without effect, or is reported
-//!   as unknown, each within 1.25 times `quorum_timeout`.
+//!   as unknown, each within 1.25 times `quorum_timeout` and what a [`Deadline`] adds.
 //! - The number and the bytes of commands in a batch are limited.
 //! - No command is proposed that a member cannot read: see `version`.
 //! - While the leader's disk is full, commands are rejected before they are proposed: whether a
 //!   proposal takes effect would be known only when there is space.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use meridian_control_node::sys::{self, millis};
 use openraft::ReadPolicy;
@@ -25,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::command::{Batch, Command, Outcome, StateLimits};
 use crate::disk::space::DiskSpace;
+use crate::net::links::{Deadline, Links};
 use crate::raft::leadership::{RoleWatch, leadership};
 use crate::raft::network::PeerClient;
 use crate::raft::state::Raft;
@@ -51,7 +53,7 @@ const TIMEOUT_SLACK: Duration = Duration::from_millis(100);
 pub(crate) struct PendingCommand {
     command: Command,
     size: usize,
-    deadline: Instant,
+    deadline: Deadline,
     reply: oneshot::Sender<Result<Outcome, OperationError>>,
 }
 
@@ -59,6 +61,7 @@ pub(crate) struct PendingCommand {
 #[derive(Debug, Clone)]
 pub(crate) struct CommandQueue {
     sender: mpsc::Sender<PendingCommand>,
+    links: Links,
     timeout: Duration,
 }
 
@@ -85,19 +88,20 @@ pub(crate) fn new_proposer(
 ) -> (CommandQueue, Proposer) {
     let (sender, receiver) = mpsc::channel(capacity);
     let timeout = client.limits.quorum_timeout.get();
+    let links = client.peers.links.clone();
     let state_ms = client.machine.clock_ms();
     let date_ms = client.machine.date_ms();
     let clock = SteadyClock::resume(state_ms, date_ms, bounds.key_expiry_ms, sys::now());
     let proposer =
         Proposer { raft, receiver, client, space, bounds, clock, incarnation_leader: None };
-    (CommandQueue { sender, timeout }, proposer)
+    (CommandQueue { sender, links, timeout }, proposer)
 }
 
 impl CommandQueue {
     /// Executes `command`. Dropping the future does not cancel it.
     pub(crate) async fn submit(&self, command: Command) -> Result<Outcome, OperationError> {
         let (reply, response) = oneshot::channel();
-        let deadline = sys::now() + self.timeout;
+        let deadline = self.links.start_deadline(self.timeout);
         let pending = PendingCommand { size: encoded_size(&command), command, deadline, reply };
         match tokio::time::timeout(self.timeout, self.sender.send(pending)).await {
             Ok(Ok(())) => {}
@@ -223,13 +227,14 @@ impl Proposer {
         if had_commands && batch.is_empty() {
             return;
         }
-        let now = sys::now();
         let (live, expired): (Vec<_>, Vec<_>) =
-            batch.into_iter().partition(|pending| pending.deadline > now);
+            batch.into_iter().partition(|pending| !pending.deadline.has_passed());
         reject_all(expired, &OperationError::NoQuorum);
         let timeout = self.client.limits.quorum_timeout.get();
-        let deadline = live.iter().map(|pending| pending.deadline).min();
-        let deadline = deadline.unwrap_or(now + timeout);
+        let deadline = match live.first() {
+            Some(oldest) => oldest.deadline.clone(),
+            None => self.client.peers.links.start_deadline(timeout),
+        };
         let (commands, replies): (Vec<_>, Vec<_>) =
             live.into_iter().map(|pending| (pending.command, pending.reply)).unzip();
         let outcome = self.commit_batch(commands, deadline).await;
@@ -252,11 +257,11 @@ impl Proposer {
     async fn commit_batch(
         &mut self,
         mut commands: Vec<Command>,
-        deadline: Instant,
+        mut deadline: Deadline,
     ) -> Result<Vec<Outcome>, OperationError> {
         let leader = leadership(&self.raft).ok_or(OperationError::NotLeader)?;
         let leadership = leader.to_committed_leader_id();
-        self.confirm_quorum(leader.last_quorum_acked().map(|at| at.elapsed()), deadline).await?;
+        self.confirm_quorum(leader.last_quorum_acked().map(|at| at.elapsed()), &deadline).await?;
         let is_new_term = self.incarnation_leader != Some(leadership);
         if is_new_term {
             commands.insert(0, begin_command(self.client.machine.state().incarnation));
@@ -279,19 +284,26 @@ impl Proposer {
             OperationError::ShuttingDown
         })?;
         let min_timeout = self.client.limits.quorum_timeout.get() / 4;
-        let timeout = deadline.saturating_duration_since(started_at).max(min_timeout);
+        let earliest = self.client.peers.links.start_deadline(min_timeout);
+        if deadline.remaining() < earliest.remaining() {
+            deadline = earliest;
+        }
         // After a timeout the batch may still take effect, so the result is unknown.
-        let response = tokio::time::timeout(timeout, response).await;
+        let Some(response) = deadline.run(response).await else {
+            let last = self.raft.metrics().borrow_watched().last_log_index;
+            self.client.overdue_index.store(last.unwrap_or_default(), Ordering::Relaxed);
+            return Err(OperationError::Unknown);
+        };
         let mut outcomes = match response {
-            Ok(Ok(Ok(applied))) => applied.data,
-            Ok(Ok(Err(ClientWriteError::ForwardToLeader(_)))) => {
+            Ok(Ok(applied)) => applied.data,
+            Ok(Err(ClientWriteError::ForwardToLeader(_))) => {
                 return Err(OperationError::NotLeader);
             }
-            Ok(Ok(Err(error))) => {
+            Ok(Err(error)) => {
                 tracing::warn!(%error, "result of a batch unknown");
                 return Err(OperationError::Unknown);
             }
-            Ok(Err(_)) | Err(_) => return Err(OperationError::Unknown),
+            Err(_) => return Err(OperationError::Unknown),
         };
         self.client.metrics.record_commit(count, sys::now().saturating_duration_since(started_at));
         if is_new_term {
@@ -302,17 +314,24 @@ impl Proposer {
         Ok(outcomes)
     }
 
+    fn is_majority_distant(&self) -> bool {
+        let membership = self.raft.server_metrics().borrow_watched().membership_config.clone();
+        let voters = || membership.voter_ids().filter_map(|node| membership.get_node(&node));
+        let distant = voters().filter(|voter| self.client.peers.links.is_distant(&voter.name));
+        distant.count() * 2 >= voters().count()
+    }
+
     /// Checks that a majority follows this replica. Otherwise a proposal would probably end with an
     /// unknown result.
     async fn confirm_quorum(
         &self,
         acked: Option<Duration>,
-        deadline: Instant,
+        deadline: &Deadline,
     ) -> Result<(), OperationError> {
-        if acked.is_some_and(|ago| ago < self.client.limits.heartbeat.get() / 4) {
+        if acked.is_some_and(|ago| ago < self.client.find_max_silence(self.is_majority_distant())) {
             return Ok(());
         }
-        let timeout = deadline.saturating_duration_since(sys::now());
+        let timeout = deadline.remaining();
         let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(timeout);
         // openraft does not respond at all while it waits for the disk.
         let confirmed = self.raft.get_read_linearizer(option);

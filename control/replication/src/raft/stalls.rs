@@ -86,7 +86,7 @@ impl Stalls {
     }
 
     /// Whether this process has stalled recently.
-    pub(crate) fn is_busy(&self, now: Instant) -> bool {
+    fn is_busy(&self, now: Instant) -> bool {
         self.state.lock().is_busy(now)
     }
 

@@ -29,6 +29,7 @@ use crate::command::{
 };
 use crate::disk::space::DiskSpace;
 use crate::machine::Machine;
+use crate::net::links::Deadline;
 use crate::raft::leadership::{RoleWatch, leadership};
 use crate::raft::listener::{RaftListener, linearizer_option};
 use crate::raft::network::PeerClient;
@@ -85,18 +86,18 @@ impl RaftStore {
         Some((leader, member.name.clone()))
     }
 
-    fn deadline(&self) -> Instant {
-        sys::now() + self.limits.quorum_timeout.get()
+    fn start_deadline(&self) -> Deadline {
+        self.client.peers.links.start_deadline(self.limits.quorum_timeout.get())
     }
 
     /// The index that a read of this freshness must see.
     async fn read_index(
         &self,
         freshness: Freshness,
-        deadline: Instant,
+        deadline: &Deadline,
     ) -> Result<LogIdOf<TypeConfig>, OperationError> {
         loop {
-            let timeout = deadline.saturating_duration_since(sys::now());
+            let timeout = deadline.remaining();
             if timeout.is_zero() {
                 return Err(OperationError::NoQuorum);
             }
@@ -112,7 +113,7 @@ impl RaftStore {
             if let Some(log) = response {
                 return Ok(log);
             }
-            let pause = PAUSE.min(deadline.saturating_duration_since(sys::now()));
+            let pause = PAUSE.min(deadline.remaining());
             wait_for_change(pause, leadership.changed()).await?;
         }
     }
@@ -149,19 +150,18 @@ impl RaftStore {
     async fn wait_for_applied(
         &self,
         log: LogIdOf<TypeConfig>,
-        deadline: Instant,
+        deadline: &Deadline,
     ) -> Result<(), OperationError> {
-        let timeout = deadline.saturating_duration_since(sys::now());
-        let wait = self.raft.wait(Some(timeout));
-        match wait.applied_index_at_least(Some(log.index), "a read").await {
-            Ok(_applied) => Ok(()),
-            Err(_late) => Err(OperationError::NoQuorum),
+        let wait = self.raft.wait(None);
+        match deadline.run(wait.applied_index_at_least(Some(log.index), "a read")).await {
+            Some(Ok(_applied)) => Ok(()),
+            Some(Err(_)) | None => Err(OperationError::NoQuorum),
         }
     }
 
     async fn wait_until_current(&self, freshness: Freshness) -> Result<(), OperationError> {
         let started_at = sys::now();
-        let deadline = self.deadline();
+        let deadline = &self.start_deadline();
         let log = self.read_index(freshness, deadline).await?;
         self.wait_for_applied(log, deadline).await?;
         if freshness == Freshness::ReadIndex {
@@ -252,14 +252,15 @@ impl RaftStore {
 
     /// The leader, after it confirmed that it reaches this replica and a majority.
     async fn find_leader(&self) -> Result<LeaderLocation, OperationError> {
-        let deadline = self.deadline();
+        let deadline = &self.start_deadline();
         // One watch for the whole wait: a new one would report the old value as a change.
         let mut leadership = RoleWatch::new(&self.raft);
         loop {
-            let max_age = self.limits.heartbeat.get() / 4;
             match self.leader() {
                 Some((node, _)) if node == self.client.node => return Ok(LeaderLocation::Local),
                 Some((node, name)) => {
+                    let is_distant = self.client.peers.links.is_distant(&name);
+                    let max_age = self.client.find_max_silence(is_distant);
                     let contact_age = self.listener.leader_contact_age(node, sys::now());
                     if contact_age.is_some_and(|ago| ago < max_age) {
                         return Ok(LeaderLocation::Remote(name));
@@ -271,7 +272,7 @@ impl RaftStore {
                     }
                 }
                 None => {
-                    let timeout = deadline.saturating_duration_since(sys::now());
+                    let timeout = deadline.remaining();
                     if timeout.is_zero() {
                         let is_full = self.space.is_rejecting();
                         return Err(if is_full {

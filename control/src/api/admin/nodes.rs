@@ -72,6 +72,13 @@ pub(in crate::api) const DRAIN: Route = leader_route(
     |call| Box::pin(set_intent(call)),
 );
 
+/// Whether a running edge should get no clients: it is drained, or only others reach its origin.
+pub(in crate::api) async fn is_withdrawn(context: &Context, edge: &str) -> bool {
+    let drain = format!("{DRAINED_PREFIX}{edge}");
+    let drain = context.store(DataClass::Config).register(&drain).await;
+    matches!(drain, Ok(Some(_))) || context.registry.table().is_withdrawn(edge)
+}
+
 /// The registered edges, with per-edge drains applied.
 pub(in crate::api) fn list_edges(context: &Context) -> Vec<EdgeView> {
     let mut edges = context.registry.table().edges(sys::now());

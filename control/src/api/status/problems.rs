@@ -141,6 +141,10 @@ fn check_replication(view: &ReplicationView, silent: &[NodeName], problems: &mut
     if lacks_quorum {
         let message = "it reaches no leader with a majority, and refuses changes";
         problems.add("no_quorum", "", message);
+    } else if view.is_stalled {
+        let message = "a majority answers, but does not store its changes: check the disks and \
+                       the bandwidth of the other replicas";
+        problems.add("commit_stalled", "", message);
     }
     for peer in &view.peers {
         let name = peer.name.as_str();
@@ -186,6 +190,7 @@ mod tests {
             ("leader", Some("a"), [up, up, down], 0, "replica_unreachable:c".to_owned()),
             ("leader", Some("a"), [up, down, down], 0, format!("no_quorum: {both}")),
             ("leader", Some("a"), [up, up, up], 5_000, "replica_behind:c".to_owned()),
+            ("leader", Some("a"), [up, up, up], 1, "commit_stalled:".to_owned()),
             ("follower", Some("b"), [up, up, None], 0, String::new()),
             ("follower", Some("b"), [up, down, None], 0, "no_quorum: replica_unreachable:b".into()),
             ("candidate", None, [up, None, None], 0, "no_quorum:".to_owned()),
@@ -210,6 +215,7 @@ mod tests {
                 applied: 0,
                 snapshot: 0,
                 is_healthy: true,
+                is_stalled: lag == 1,
             };
             let mut problems = Problems::default();
             check_replication(&view, &[], &mut problems);

@@ -36,13 +36,14 @@ pub(super) const ORIGIN_LOST: &str =
     "Requests that are not cached fail, unless another origin answers them.";
 pub(super) const EDGE_LOST: &str =
     "Its visitors are sent to other edges, which may be slower for them.";
-pub(super) const REPLICA_LOST: &str =
-    "Visitors are not affected. Purges and site changes need a majority of the replicas.";
+pub(super) const EDGE_NOT_REPLACED: &str =
+    "Its visitors' requests fail, because there is no front door to send them to another edge.";
+/// This and [`NO_CHANGES`] stand for a text that depends on the cluster.
+pub(super) const REPLICA_LOST: &str = "(a replica is lost)";
 pub(super) const FRONT_LOST: &str =
     "Its visitors reach the site only if another front door takes over.";
 pub(super) const SITE_LOST: &str = "Visitors cannot reach the site.";
-pub(super) const NO_CHANGES: &str =
-    "Edges keep serving visitors, but purges and site changes are refused.";
+pub(super) const NO_CHANGES: &str = "(changes are refused)";
 const PURGES_MISSED: &str = "Visitors there may get pages that were purged.";
 const UNKNOWN: &str = "The effect on visitors is not known.";
 
@@ -89,6 +90,7 @@ const WORDINGS: &[Wording] = &[
     critical("origin_down", About::Reporter, "Origin {} is down", ORIGIN_LOST),
     critical("control_plane_down", About::Cluster, "The control plane is down", NO_CHANGES),
     critical("no_quorum", About::Cluster, "The control plane has no quorum", NO_CHANGES),
+    critical("commit_stalled", About::Cluster, "The control plane cannot commit", NO_CHANGES),
     critical(
         "storage_failed",
         About::Reporter,

@@ -8,6 +8,7 @@ use meridian_config::control::Control;
 use meridian_config::edge::origin_networks::OriginNetwork;
 use meridian_config::places::parse_place;
 use meridian_config::units::Region;
+use meridian_control::joins::directory::hash_hex;
 use meridian_control_wire::join::{InviteResponse, JoinRole};
 
 use crate::commands::join::Token;
@@ -17,8 +18,12 @@ use crate::error::CommandError;
 /// What the operator has set. An empty variable is unset.
 pub(super) struct Settings {
     pub(super) region: Region,
-    /// Only read when the replica is created, since it has one use.
+    /// Only used when the replica is created, since it has one use.
     pub(super) join: Option<String>,
+    /// `NEW_CLUSTER`: this host may create a cluster although it has had one.
+    pub(super) allows_new_cluster: bool,
+    /// The encryption key of a backup on standard input.
+    pub(super) restore_key: Option<String>,
     pub(super) address: Option<String>,
     pub(super) origin_networks: Option<Vec<OriginNetwork>>,
     pub(super) acme_directory: Option<String>,
@@ -45,8 +50,13 @@ impl Settings {
         };
         let address = get("ADDRESS");
         address.as_deref().map(check_address).transpose()?;
+        if get("NEW_CLUSTER").is_some_and(|value| value != "yes") {
+            return Err(reject_variable("NEW_CLUSTER", "must be yes, or unset"));
+        }
         Ok(Self {
             region,
+            allows_new_cluster: get("NEW_CLUSTER").is_some(),
+            restore_key: get("RESTORE_KEY"),
             join: get("JOIN"),
             address,
             origin_networks: get("ORIGIN_NETWORKS").as_deref().map(parse_networks).transpose()?,
@@ -84,6 +94,17 @@ impl Settings {
             }
         }
         Ok(())
+    }
+
+    /// Fails if `JOIN` is for another cluster than that of the CA certificate `authority`.
+    pub(super) fn check_joined(&self, authority: &str) -> Result<(), CommandError> {
+        let Some(join) = &self.join else { return Ok(()) };
+        if parse_join(join)?.1.fingerprint == hash_hex(authority.as_bytes()) {
+            return Ok(());
+        }
+        let rule = "this host is in another cluster. To leave that, and to lose what only this host \
+                    has, run `docker compose down --volumes`";
+        Err(reject_variable("JOIN", rule))
     }
 }
 

@@ -15,6 +15,7 @@ use meridian_control_wire::join::{JoinResponse, JoinRole};
 use serde_json::{Map, Value, json};
 
 use crate::cli::join::{InitArgs, JoinOptions};
+use crate::commands::join::settings::read_table;
 use crate::commands::run::edge_flags::read_listener;
 use crate::error::CommandError;
 
@@ -135,18 +136,6 @@ pub(crate) fn render_first_replica(
         "replicas": [FIRST_REPLICA],
         "peers": {FIRST_REPLICA: address},
         "join": {"directory": ".", "origin_networks": networks},
-        // Timeouts for nodes on different continents.
-        "raft": {
-            "secret": "secrets/replica-secret",
-            "heartbeat": "500ms",
-            "election_min": "1500ms",
-            "election_max": "2500ms",
-            "quorum_timeout": "1s",
-            "rpc_timeout": "1s",
-        },
-        // With the edges' heartbeats every 2 s, a dead edge gets no clients after 5 s.
-        "health": {"heartbeat_timeout": "4s"},
-        "stream": {"heartbeat": "5s"},
         "token": [
             build_token("operator", &["read", "purge", "publish", "config", "operate"], "token"),
             build_token("edges", &["edge"], "edge-token"),
@@ -165,7 +154,11 @@ pub(crate) fn render_first_replica(
         let keys = keys.into_iter().filter_map(|(key, value)| Some((key, value?)));
         json!({"acme": keys.collect::<Value>()})
     });
-    render::<Control>(&[build_common(FIRST_REPLICA), specific, acme.unwrap_or_default()])
+    let mut timers: Value = toml::from_str(include_str!("timers.toml")).map_err(to_failure)?;
+    if let Some(raft) = timers.get_mut("raft").and_then(Value::as_object_mut) {
+        raft.insert("secret".to_owned(), json!("secrets/replica-secret"));
+    }
+    render::<Control>(&[build_common(FIRST_REPLICA), specific, timers, acme.unwrap_or_default()])
 }
 
 pub(crate) fn render_joined(
@@ -257,4 +250,12 @@ pub(crate) fn render_replica(
         "peers": peers,
     });
     render::<Control>(&[toml::from_str(template).map_err(to_failure)?, specific])
+}
+
+/// The file `config` of a first replica, with the `[consistency]` of the file `settings`. It must
+/// be the same at all replicas, and those that join get only `config`.
+pub(crate) fn copy_consistency(config: String, settings: &Path) -> Result<String, CommandError> {
+    let Some(consistency) = read_table(settings)?.remove("consistency") else { return Ok(config) };
+    let own = toml::from_str(&config).map_err(to_failure)?;
+    render::<Control>(&[own, json!({ "consistency": consistency })])
 }

@@ -3,19 +3,21 @@
 
 use std::path::{Path, PathBuf};
 
+use meridian_config::control::consistency::Consistency;
 use meridian_config::file::read_text;
 use meridian_control::joins::directory::write_text;
 use toml::{Table, Value};
 
-use crate::commands::join::node_config::to_failure;
 use crate::error::CommandError;
 
 /// The keys that the cluster has assigned.
 const ASSIGNED_KEYS: [&str; 2] = ["name", "region"];
 
-/// Writes `config` with `settings` merged into it, and returns the new file. That is in the same
-/// directory, so relative paths still work.
-pub(super) fn write_merged(config: &Path, settings: &Path) -> Result<PathBuf, CommandError> {
+/// The keys of `config` with those of `settings`.
+///
+/// # Errors
+/// If `settings` changes what the cluster has decided.
+pub(crate) fn read_merged(config: &Path, settings: &Path) -> Result<Table, CommandError> {
     let mut merged = read_table(config)?;
     let changes = read_table(settings)?;
     for key in ASSIGNED_KEYS {
@@ -31,19 +33,42 @@ pub(super) fn write_merged(config: &Path, settings: &Path) -> Result<PathBuf, Co
     if changes.contains_key("access_log") {
         merged.remove("access_log"); // its rotation is valid only for a file
     }
+    let agreed = read_consistency(&merged);
     merge_tables(&mut merged, changes);
+    if let (Some(agreed), Some(wanted)) = (agreed, read_consistency(&merged))
+        && agreed != wanted
+    {
+        return Err(CommandError::Usage(format!(
+            "{}: consistency is {wanted}, but this cluster was created with {agreed}. To change it, \
+             restore a backup with these settings",
+            settings.display()
+        )));
+    }
+    Ok(merged)
+}
+
+/// `None` if it is invalid, which the node reports.
+fn read_consistency(config: &Table) -> Option<Consistency> {
+    let Some(table) = config.get("consistency") else { return Some(Consistency::default()) };
+    table.clone().try_into().ok()
+}
+
+/// Writes `config` with `settings` merged into it, and returns the new file. That is in the same
+/// directory, so relative paths still work.
+pub(super) fn write_merged(config: &Path, settings: &Path) -> Result<PathBuf, CommandError> {
+    let merged = read_merged(config, settings)?;
     // Variables are expanded already, and the node would do that again.
     let text = merged.to_string().replace("${", "$${");
     let text = format!("# Each start overwrites this file: see --settings.\n{text}");
     let file = config.with_extension("merged.toml");
     // An ordinary restart must also work with a full disk.
     if std::fs::read_to_string(&file).ok().as_ref() != Some(&text) {
-        write_text(&file, &text).map_err(to_failure)?;
+        write_text(&file, &text).map_err(|error| CommandError::Failed(error.to_string()))?;
     }
     Ok(file)
 }
 
-fn read_table(file: &Path) -> Result<Table, CommandError> {
+pub(super) fn read_table(file: &Path) -> Result<Table, CommandError> {
     // Only the message, since the whole error quotes the line, which may have a secret.
     read_text(file)?.parse().map_err(|error: toml::de::Error| {
         CommandError::Usage(format!("{} is not valid TOML: {}", file.display(), error.message()))

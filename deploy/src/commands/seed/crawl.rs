@@ -137,7 +137,10 @@ async fn crawl_site(
     }
     pages.into_iter().for_each(|path| crawl.queue_page(path));
     let started = crawl.visit_start(extract_path(first), &fetch).await;
-    started.map_err(|cause| CommandError::Failed(format!("cannot crawl {first}: {cause}")))?;
+    started.map_err(|cause| {
+        let hint = if cause.contains("421") { ". Give the full URL of the site" } else { "" };
+        CommandError::Failed(format!("cannot crawl {first}: {cause}{hint}"))
+    })?;
     crawl.visit_page(FAVICON.to_owned(), &fetch).await;
     crawl.follow_links(args.max_pages, &fetch).await;
     progress.finish_and_clear();

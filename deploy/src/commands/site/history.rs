@@ -89,6 +89,12 @@ pub(super) async fn roll_back(args: &SiteRollbackArgs) -> Result<(), CommandErro
     let SiteHistory { revisions, previous } =
         target.control.get(&format!("/v1/sites/{name}/history")).await?;
     let to = args.to.or(previous).ok_or_else(|| {
+        if revisions.first().is_some_and(|newest| newest.revision > 1) {
+            return CommandError::Failed(format!(
+                "site {name} has no earlier revision to return to: choose one from \
+                 `meridian site history {name}` with --to"
+            ));
+        }
         CommandError::Failed(format!(
             "site {name} has no earlier revision; `meridian site remove {name}` takes it out of the \
              control plane"

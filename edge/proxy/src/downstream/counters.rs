@@ -1,6 +1,6 @@
 //! Edge-wide counters that are updated outside the hit path.
 
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use meridian_edge_http::server::limits::TimeoutKind;
@@ -65,6 +65,8 @@ pub struct EdgeCounters {
     pub site_rejections: AtomicU64,
     /// 1 while the control plane is reachable.
     pub control_reachable: AtomicU64,
+    /// Whether its last answer was that this edge should get no clients.
+    pub is_withdrawn: AtomicBool,
     /// Why the control plane rejects this edge's registration, while it does.
     pub control_rejection: Mutex<Option<String>>,
     pub problems: ProblemTracker,

@@ -26,6 +26,7 @@ use meridian_edge_upstream::shield_protocol::is_internal;
 
 use crate::downstream::body::Body;
 use crate::downstream::request_state::Peer;
+use crate::request::health::{HEALTH_PATH, serve_health};
 use crate::respond::{problem, with_proxy_status};
 use crate::site::settings::EdgeSettings;
 use crate::state::Edge;
@@ -47,6 +48,9 @@ pub(super) fn validate_request(
     }
     if let Some(response) = check_request_head(edge, request, &settings.accept) {
         return Some(with_proxy_status(&edge.name, response));
+    }
+    if request.uri().path() == HEALTH_PATH {
+        return Some(serve_health(edge, request.method()));
     }
     serve_acme_challenge(edge, request)
 }

@@ -62,6 +62,7 @@ impl ChangeStream {
     fn pong(&self, n: usize) {
         let pong = Pong {
             probe_origin: None,
+            withdrawn: false,
             cursor: cursor(n),
             lease: None,
             stale_ms: 0,
