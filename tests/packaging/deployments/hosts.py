@@ -1,4 +1,4 @@
-"""deploy/host.yaml on three hosts, as the guide describes it: upgrades, a damaged replica, lost hosts and deploys."""
+"""deploy/host.yaml on three hosts, as the guide describes it: upgrades, lost replicas and hosts, and deploys."""
 
 import json
 import os
@@ -39,12 +39,15 @@ def start_authority() -> Path:
 
 
 def install_files(host: Host) -> None:
-    """The one file of the guide, and what makes a replica use the test's CA."""
+    """The one file of the guide, and what makes a replica and commands use the test's CA."""
     shutil.copy("deploy/host.yaml", host.directory / "compose.yaml")
     host.environment["ACME_DIRECTORY"] = "https://pebble:14000/dir"
     (host.directory / "compose.override.yaml").write_text(json.dumps({"services": {"control": {
         "environment": {"SSL_CERT_FILE": "/pebble.pem"}, "volumes": [f"{FOLDER}/pebble.pem:/pebble.pem:ro"],
         "extra_hosts": [f"pebble:{OUTSIDE}"],
+    }, "console": {
+        "environment": {"SSL_CERT_FILE": "/roots.pem"}, "volumes": [f"{FOLDER}/roots.pem:/roots.pem:ro"],
+        "extra_hosts": [f"{DOMAIN}:{host.address}"],
     }}}))
 
 
@@ -87,6 +90,16 @@ def expect_refusal(host: Host, variables: str, reason: str) -> None:
     assert result.returncode != 0 and reason in log, (result, log)
 
 
+def check_firewall(hosts: list[Host]) -> None:
+    """Port 8082 is open to the other hosts, and at first not to Docker's networks."""
+    for host in hosts:
+        host.add_firewall_rule("--protocol tcp --dport 8082 --jump DROP")
+        host.add_firewall_rule("--source 10.0.0.0/24 --jump ACCEPT")
+    expect_refusal(hosts[0], f"REGION=iad ORIGIN=http://{OUTSIDE}:8000 DOMAIN={DOMAIN}", "A firewall must admit")
+    for host in hosts:
+        host.add_firewall_rule("--source 172.16.0.0/12 --protocol tcp --dport 8082 --jump ACCEPT")
+
+
 def check_setup(hosts: list[Host], visitors: Visitors) -> None:
     expect_refusal(hosts[1], "REGION=fra", "or JOIN for another")
     counts = follow_guide(hosts, "Several hosts")
@@ -95,6 +108,8 @@ def check_setup(hosts: list[Host], visitors: Visitors) -> None:
         wait_until(f"a hit in {region}",
                    lambda host=host, region=region: f"{region}-1; hit" in visitors.fetch(host, "/").cache)
         wait_for_cluster(host)
+        assert visitors.fetch(host, "/.meridian/health").status == 200
+    hosts[0].run_meridian("seed --crawl")
     print(f"three regions serve HTTPS after {', '.join(str(counts[host]) for host in hosts)} commands on their hosts")
 
 
@@ -141,9 +156,61 @@ def check_lost_hosts(hosts: list[Host], visitors: Visitors) -> None:
     for host, operator in zip(hosts, hosts[1:] + hosts[:1], strict=True):
         with visitors.measure(f"kill {host}, deploy, purge, boot it", may_fail=host):
             host.kill()
+            wait_until("status to name the visitors' loss", lambda operator=operator: "requests fail" in operator.attempt(
+                "docker compose exec console /meridian status").stdout)
             deploy_application(operator, visitors, "quorum")
             host.boot()
         wait_for_cluster(host)
+
+
+def invite_host(operator: Host, host: Host) -> None:
+    host.run(operator.run_meridian(f"host invite {REGIONS[host.number - 1]}"))
+
+
+def check_wiped_host(hosts: list[Host], visitors: Visitors) -> None:
+    """The first host loses its volumes and its edited site file."""
+    first, operator, _ = hosts
+    first.run("docker compose down --volumes && sed -i /^JOIN=/d .env && rm config/site.toml")
+    expect_refusal(first, "", "this host has had a cluster")
+    for node in ["control-4", "iad-1"]:  # the replica has replaced a damaged one
+        operator.run_meridian(f"node remove {node}")
+    first.run("NEW_CLUSTER=yes docker compose up --detach")
+    invite_host(operator, first)
+    expect_refusal(first, "", "this host is in another cluster")
+    first.run("docker compose down --volumes")
+    expect_refusal(first, "", "site app was edited")
+    (first.directory / "config/site.toml").write_text(operator.run_meridian("site get app"))
+    first.run("docker compose up --detach")
+    wait_for_cluster(first)
+    for host in hosts:
+        wait_until(f"the edited site at {host}", lambda host=host: visitors.fetch(host, "/old").status == 410)
+    print("a wiped host creates no second cluster, and keeps the edited site")
+
+
+def check_restore(hosts: list[Host], visitors: Visitors) -> None:
+    """All replicas are lost. The restored ones accept purges without a majority."""
+    first, survivor, last = hosts
+    follow_guide(hosts, "Add a second site")
+    follow_guide(hosts, "Back up the hosts")
+    (survivor.directory / "config/control.settings.toml").write_text('consistency.purges = "ap"\n')
+    expect_refusal(survivor, "", "restore a backup with these settings")
+    with visitors.measure("restore a backup"):
+        for host in [first, last]:
+            host.run("docker compose rm --stop --force control setup console && docker volume rm meridian-host_control")
+        follow_guide(hosts, "Restore the hosts")
+        for host in [first, last]:
+            invite_host(survivor, host)
+            host.run("docker compose up --detach")
+        wait_for_cluster(survivor)
+    assert "blog.example" in last.run_meridian("site list")
+    with visitors.measure("deploy and purge without a majority"):
+        for host in [first, survivor]:
+            host.run("docker compose stop control")
+        visitors.application.deploy()
+        last.run_meridian("purge --all --wait none")
+        for host in hosts:
+            wait_until(f"the new page at {host}", lambda host=host: visitors.fetch(host, "/page/0").body.startswith(
+                f"{visitors.application.version} "))
 
 
 def main() -> None:
@@ -154,12 +221,15 @@ def main() -> None:
     for host in hosts:
         install_files(host)
     try:
+        check_firewall(hosts)
         check_setup(hosts, visitors)
         check_upgrades(hosts, visitors)
         check_damaged_replica(hosts, visitors)
         with visitors.measure("deploy and purge"):
             deploy_application(hosts[2], visitors, "effective")
         check_lost_hosts(hosts, visitors)
+        check_wiped_host(hosts, visitors)
+        check_restore(hosts, visitors)
     except Exception:
         for host in hosts:
             host.print_logs()

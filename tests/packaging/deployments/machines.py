@@ -66,6 +66,10 @@ class Host:
         os.kill(self.first_pid, signal.SIGKILL)
         self.process.wait()
 
+    def add_firewall_rule(self, rule: str) -> None:
+        """Puts `rule` before all others for packets to this host."""
+        run("nsenter", "--target", self.first_pid, "--net", "iptables", "--insert", "INPUT", *rule.split())
+
     def attempt(self, line: str) -> subprocess.CompletedProcess[str]:
         return attempt("bash", "-o", "pipefail", "-ec", line, cwd=self.directory, env=self.environment)
 
