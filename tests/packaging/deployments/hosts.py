@@ -156,8 +156,8 @@ def check_lost_hosts(hosts: list[Host], visitors: Visitors) -> None:
     for host, operator in zip(hosts, hosts[1:] + hosts[:1], strict=True):
         with visitors.measure(f"kill {host}, deploy, purge, boot it", may_fail=host):
             host.kill()
-            wait_until("status to name the visitors' loss", lambda operator=operator: "requests fail" in operator.attempt(
-                "docker compose exec console /meridian status").stdout)
+            wait_until("status to name the visitors' loss", lambda operator=operator: (
+                "requests fail" in operator.attempt("docker compose exec console /meridian status").stdout))
             deploy_application(operator, visitors, "quorum")
             host.boot()
         wait_for_cluster(host)
