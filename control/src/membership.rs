@@ -23,7 +23,7 @@ use crate::joins::{Joins, ROSTER, internal_error};
 
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(3_600);
+const RENEWAL_INTERVAL: Duration = Duration::from_hours(1);
 
 /// Delay before a joined replica becomes a voter. Edges discover it within this time; if it voted
 /// earlier, it would report them as unhealthy.

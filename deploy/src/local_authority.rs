@@ -28,7 +28,7 @@ use meridian_control_tls::local_ca::{CA_CERT_FILE, CA_KEY_FILE};
 /// The subdirectory for earlier certificates.
 const REPLACED_DIR: &str = "replaced";
 /// A CA with less validity left is replaced, because an `up` may run for months.
-const RENEW_BEFORE: Duration = Duration::from_secs(365 * 86_400);
+const RENEW_BEFORE: Duration = Duration::from_hours(365 * 24);
 
 /// The directory of the local CA.
 #[derive(Debug, Clone)]
@@ -172,7 +172,7 @@ mod tests {
     use super::{CaDir, REPLACED_DIR};
 
     const NOW: Duration = Duration::from_secs(1_800_000_000);
-    const YEAR: Duration = Duration::from_secs(366 * 86_400);
+    const YEAR: Duration = Duration::from_hours(366 * 24);
 
     #[test]
     fn the_authority_stays_until_it_expires_soon() {

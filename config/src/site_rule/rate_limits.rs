@@ -16,7 +16,7 @@ const MAX_LIMITS: usize = 8;
 /// Max rate, in requests per second.
 const MAX_RATE: u32 = 1_000_000;
 /// Max period of a rate, and max time to refill a complete burst.
-const MAX_PERIOD: Duration = Duration::from_secs(31 * 86_400);
+const MAX_PERIOD: Duration = Duration::from_hours(31 * 24);
 
 /// A rate limit, which needs `rate` or `in_flight`. A rule may have 8. A request must stay within
 /// all limits of all rules that match it. `rate_limits = []` cancels those of earlier rules.

@@ -47,7 +47,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long before the certificate expires a daily warning is logged.
 const RENEWAL_WINDOW: Duration = Duration::from_secs(30 * DAY.as_secs());
 
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 
 /// Why a strict node rejects a token.
 pub const PLAINTEXT_TOKEN_ERROR: &str = "tokens from other machines are refused over plain HTTP \

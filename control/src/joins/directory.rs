@@ -31,7 +31,7 @@ use sha2::{Digest, Sha256};
 
 /// Lifetime of node certificates. Long enough that the renewal at half of the lifetime comes before
 /// the expiry warnings of the last 30 days.
-pub const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
+pub const CERTIFICATE_LIFETIME: Duration = Duration::from_hours(90 * 24);
 
 /// The secrets that edges share with replicas.
 pub const NODE_SECRETS: [&str; 5] =

@@ -19,9 +19,9 @@ use crate::pem::{Block, find_certificates, find_key};
 
 /// Certificates are backdated by a day: clocks differ, by up to 14 hours if one takes local time
 /// for UTC.
-pub const BACKDATE: Duration = Duration::from_secs(86_400);
+pub const BACKDATE: Duration = Duration::from_hours(24);
 /// The validity of a CA: ten years.
-const CA_LIFETIME: Duration = Duration::from_secs(3650 * 86_400);
+const CA_LIFETIME: Duration = Duration::from_hours(3650 * 24);
 
 /// The names for which a CA may issue certificates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -24,7 +24,7 @@ use crate::challenges::{ACME_TLS, AlpnChallenges};
 use crate::local_ca::LocalCa;
 
 /// A certificate is reported as expiring at most this long before its expiry.
-const MAX_EXPIRY_WARNING: Duration = Duration::from_secs(14 * 86_400);
+const MAX_EXPIRY_WARNING: Duration = Duration::from_hours(14 * 24);
 /// A certificate loses its priority this long before it expires, because the time is only updated
 /// every few seconds.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(60);
@@ -369,7 +369,7 @@ mod tests {
     use crate::authority::{Authority, Scope, new_key};
 
     const NOW: Duration = Duration::from_secs(1_800_000_000);
-    const DAY: Duration = Duration::from_secs(86_400);
+    const DAY: Duration = Duration::from_hours(24);
     const P256: SignatureScheme = SignatureScheme::ECDSA_NISTP256_SHA256;
     const P384: SignatureScheme = SignatureScheme::ECDSA_NISTP384_SHA384;
     const RSA: SignatureScheme = SignatureScheme::RSA_PKCS1_SHA256;

@@ -193,14 +193,6 @@ pub fn parse_chain(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError>
     find_certificates(pem)?.iter().map(Block::decode).collect()
 }
 
-/// The names in the first certificate of a chain, as in [`Certificate::names`].
-///
-/// # Errors
-/// If there is none, or a damaged one.
-pub fn subject_names(chain: &[CertificateDer<'_>]) -> Result<Vec<String>, TlsError> {
-    Ok(parse_info(chain)?.names)
-}
-
 /// The private key in a PEM text.
 pub(crate) fn parse_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
     find_key(pem)?.decode()
@@ -298,7 +290,7 @@ mod tests {
     use crate::pem::tests::list_variants;
 
     const NOW: Duration = Duration::from_secs(1_800_000_000);
-    const DAY: Duration = Duration::from_secs(86_400);
+    const DAY: Duration = Duration::from_hours(24);
 
     fn identity(names: &[&str]) -> crate::authority::IssuedCertificate {
         let authority = Authority::new("test", Scope::Everything, NOW).unwrap();

@@ -140,7 +140,7 @@ mod tests {
     use crate::authority::{Authority, IssuedCertificate, Scope};
 
     const NOW: Duration = Duration::from_secs(1_800_000_000);
-    const DAY: Duration = Duration::from_secs(86_400);
+    const DAY: Duration = Duration::from_hours(24);
 
     fn identity(days: u32) -> IssuedCertificate {
         let authority = Authority::new("test", Scope::Everything, NOW).unwrap();

@@ -196,7 +196,7 @@ mod tests {
 
     #[test]
     fn a_verdict_ends_with_the_validity_and_with_the_roots() {
-        let (now, day) = (Duration::from_secs(1_800_000_000), Duration::from_secs(86_400));
+        let (now, day) = (Duration::from_secs(1_800_000_000), Duration::from_hours(24));
         let [own, other] = [(); 2].map(|()| Authority::new("CA", Scope::Everything, now).unwrap());
         let read = |ca: &Authority| Arc::new(ClientRoots::from_pem(&ca.certificate).unwrap());
         let (roots, second) = (read(&own), Duration::from_secs(1));

@@ -28,7 +28,7 @@ pub const CA_KEY_FILE: &str = "ca.key";
 
 /// Max cached certificates, each for one name.
 const MAX_CERTIFICATES: usize = 1_000;
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 /// The validity of an issued certificate. Clients reject more than 397 days.
 const LIFETIME: Duration = Duration::from_secs(30 * DAY.as_secs());
 /// A certificate with less time left is replaced.

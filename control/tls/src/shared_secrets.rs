@@ -442,7 +442,7 @@ mod tests {
         let told = open(&folder);
         let now = Duration::from_secs(1_800_000_000);
         let authority = Authority::new("test", Scope::Everything, now).unwrap();
-        let made = authority.issue(&["a.example"], Duration::from_secs(86_400), now).unwrap();
+        let made = authority.issue(&["a.example"], Duration::from_hours(24), now).unwrap();
         let certificate = SiteCertificate {
             names: vec!["a.example".to_owned()],
             chain: made.chain,

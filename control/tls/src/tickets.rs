@@ -17,7 +17,7 @@ use rustls::server::ProducesTickets;
 use crate::error::TlsError;
 
 /// How long a secret is the current one. A ticket can be decrypted for one to two such periods.
-pub const ROTATION_PERIOD: Duration = Duration::from_secs(6 * 60 * 60);
+pub const ROTATION_PERIOD: Duration = Duration::from_hours(6);
 
 /// Length of the plaintext id of a secret.
 const KEY_ID_LEN: usize = 8;

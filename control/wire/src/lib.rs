@@ -114,7 +114,7 @@ pub const TOO_OLD: &str = "the node is older than 0.7.0, which is not supported:
 pub const MAX_CITY: usize = 128;
 
 /// Max interval between heartbeats that a replica may request: one hour.
-pub const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3_600);
+pub const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_hours(1);
 
 /// `POST /v1/edges`: an edge registers, with a token of scope `edge`.
 ///

@@ -24,7 +24,7 @@ const MAX_TEXT: usize = 400;
 pub const MAX_SUMMARY_BYTES: usize = 2_560;
 /// How long before its expiry the node certificate is reported. The log warning uses the same
 /// period.
-const NODE_CERTIFICATE_WARNING: Duration = Duration::from_secs(30 * 86_400);
+const NODE_CERTIFICATE_WARNING: Duration = Duration::from_hours(30 * 24);
 
 /// The code for a node whose problems are not known.
 pub const STATUS_UNKNOWN: &str = "status_unknown";
@@ -191,7 +191,7 @@ mod tests {
 
     #[test]
     fn node_certificates_are_reported_in_their_last_month() {
-        let day = Duration::from_secs(86_400);
+        let day = Duration::from_hours(24);
         for (expires, want) in
             [(None, false), (Some(131), false), (Some(129), true), (Some(1), true)]
         {

@@ -358,7 +358,7 @@ mod tests {
                     admin = \"127.0.0.1:2\"\n[tls]\nlisten = \"127.0.0.1:3\"\n";
         let edge = dir.path().join("edge.toml");
         fs::write(&edge, format!("{text}{}", files.concat())).unwrap();
-        let day = Duration::from_secs(86_400);
+        let day = Duration::from_hours(24);
         for (name, made) in [("old", sys::wall() - day * 2), ("now", sys::wall())] {
             let authority = Authority::new("test", Scope::Everything, made).unwrap();
             let identity = authority.issue(&["shop.example"], day, made).unwrap();

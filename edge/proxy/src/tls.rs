@@ -199,7 +199,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let now = unix_time(SystemClock.now().wall);
         let authority = Authority::new("test", Scope::Everything, now).unwrap();
-        let identity = authority.issue(&["a.example"], Duration::from_secs(86_400), now).unwrap();
+        let identity = authority.issue(&["a.example"], Duration::from_hours(24), now).unwrap();
         let file = folder.path().join("both.pem");
         fs::write(&file, identity.chain + &identity.key).unwrap();
         fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();

@@ -31,7 +31,7 @@ use crate::trials::simulation::{CacheResult, CurrentIds, SimulatedOutcome, Simul
 
 /// Max concurrent trials, for different sites. Each may take about 70 MB.
 const MAX_TRIALS: usize = 4;
-const MAX_DURATION: Duration = Duration::from_secs(3_600);
+const MAX_DURATION: Duration = Duration::from_hours(1);
 const MAX_EXAMPLES: usize = 10;
 const MAX_INPUTS: usize = 32;
 /// How long the report of an ended trial waits for its reader.

@@ -9,7 +9,7 @@ use http::StatusCode;
 use crate::language::LanguagePolicy;
 
 const TWO_MINUTES: Duration = Duration::from_secs(120);
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 
 /// The caching policy of one site.
 #[derive(Clone, Debug, PartialEq)]

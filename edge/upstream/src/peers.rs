@@ -35,7 +35,7 @@ use crate::siblings::{Roster, SiblingView};
 const HITS_PER_COPY: u64 = 10;
 
 /// How long invalidations are kept for an edge that has left the lists.
-const MAX_ABSENCE: Duration = Duration::from_secs(3_600);
+const MAX_ABSENCE: Duration = Duration::from_hours(1);
 
 /// The current lists, and what is needed to connect to their edges.
 pub struct PeerTable {

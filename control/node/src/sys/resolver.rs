@@ -39,7 +39,7 @@ const GRACE: Duration = Duration::from_millis(250);
 /// Min time between lookups of a name that fails to resolve or to connect.
 pub(super) const MIN_INTERVAL: Duration = Duration::from_millis(500);
 /// How long addresses are a fallback while lookups fail (RFC 8767 §5).
-pub(super) const MAX_STALE: Duration = Duration::from_secs(86_400);
+pub(super) const MAX_STALE: Duration = Duration::from_hours(24);
 const NO_ADDRESS: &str = "the name has no address";
 /// Max cached names: several origins for each of 10,000 sites.
 pub(super) const MAX_NAMES: usize = if cfg!(test) { 8 } else { 32_768 };

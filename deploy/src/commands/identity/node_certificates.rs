@@ -25,7 +25,7 @@ use serde::Serialize;
 /// The file stem of the CA; no node can have this name.
 pub(crate) const CA_NAME: &str = "ca";
 
-pub(crate) const DAY: Duration = Duration::from_secs(86_400);
+pub(crate) const DAY: Duration = Duration::from_hours(24);
 
 /// Why a certificate cannot be issued.
 #[derive(Debug, thiserror::Error)]

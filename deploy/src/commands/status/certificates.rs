@@ -8,7 +8,7 @@ use meridian_control_wire::seed::Timestamp;
 
 use crate::table::Table;
 
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 /// How long before its expiry a node certificate is reported, here and in the node's log.
 const EXPIRY_WARNING: Duration = Duration::from_secs(30 * DAY.as_secs());
 /// Max names in one line.

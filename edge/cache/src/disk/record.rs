@@ -674,7 +674,7 @@ pub(super) mod tests {
             let back = futures_now(again(&written, &epochs, moment)).unwrap();
             back[0].head().ttl(moment.now)
         };
-        let hour = Duration::from_secs(3_600);
+        let hour = Duration::from_hours(1);
         let later = moment(now, 100);
         let stepped = |wall| Timestamp { now: Now { wall, ..later.now }, ..later };
         let again = |wall| Timestamp { boot: [8; 16], since_boot: Duration::ZERO, ..stepped(wall) };

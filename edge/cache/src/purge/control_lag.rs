@@ -27,7 +27,7 @@ pub const UNKNOWN_LAG: &str = "control-lag=unknown";
 const NO_LEASE: u64 = u64::MAX;
 
 /// How long before the start of the process the last sync may be dated.
-const MAX_BACKDATE: Duration = Duration::from_secs(30 * 86_400);
+const MAX_BACKDATE: Duration = Duration::from_hours(30 * 24);
 
 /// A time at which the edge was in sync with the purge log, and the lease granted for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -42,7 +42,7 @@ use crate::state::FrontState;
 const MAX_ATTEMPTS: usize = 3;
 
 /// Timeout for the response headers of an idle gRPC call: the default of edges.
-const GRPC_TIMEOUT: Duration = Duration::from_secs(3_600);
+const GRPC_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// Sends requests to edges.
 #[derive(Debug)]

@@ -24,7 +24,7 @@ use crate::http1::safe_idle::SafeIdleTime;
 /// How long a connection, including an HTTP/2 one, accepts new requests. A connection in constant
 /// use would never notice that the origin has a new address or certificate. Load balancers keep
 /// serving their old addresses for a few minutes.
-pub const MAX_CONNECTION_AGE: Duration = Duration::from_secs(5 * 60);
+pub const MAX_CONNECTION_AGE: Duration = Duration::from_mins(5);
 /// Safety margin before the origin's keep-alive timeout: the origin's timer started when it sent
 /// the response, this edge's when it received it, and the next request needs time as well.
 const MARGIN: Duration = Duration::from_secs(1);

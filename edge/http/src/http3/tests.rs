@@ -72,7 +72,7 @@ async fn answered(server: SocketAddr, client: ClientConfig) -> usize {
 async fn answered_with(misrouted: &Arc<MisroutedQueues>) -> usize {
     let (folder, now) = (tempfile::tempdir().unwrap(), sys::wall());
     let authority = Authority::new("test", Scope::Everything, now).unwrap();
-    let identity = authority.issue(&["a.example"], Duration::from_secs(86_400), now).unwrap();
+    let identity = authority.issue(&["a.example"], Duration::from_hours(24), now).unwrap();
     let file = folder.path().join("both.pem");
     fs::write(&file, identity.chain + &identity.key).unwrap();
     fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();

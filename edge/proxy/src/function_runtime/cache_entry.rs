@@ -9,7 +9,7 @@ use meridian_edge_semantics::storable::NotStored;
 use meridian_edge_upstream::shield_protocol::remove_internal;
 
 /// The TTL of a response that has none, as on other platforms.
-const DEFAULT_TTL: Duration = Duration::from_secs(7_200);
+const DEFAULT_TTL: Duration = Duration::from_hours(2);
 const MAX_HEADER_SIZE: usize = 32 << 10;
 
 /// Removes `Accept-Encoding` from the request headers that select a variant: entries are stored

@@ -20,7 +20,7 @@ use crate::state::{Core, Edge};
 const MAX_FETCHES: usize = 16;
 /// How long the control plane may still list an edge after its handover.
 const UNLISTING_TIME: Duration = Duration::from_secs(60);
-const MAX_HANDOVER_TIME: Duration = Duration::from_secs(3_600);
+const MAX_HANDOVER_TIME: Duration = Duration::from_hours(1);
 
 pub(crate) async fn accept_status(core: &Core, status: Status) -> StatusReply {
     let Status { sender, process, leaves_within, finished, report } = status;

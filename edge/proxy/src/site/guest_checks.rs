@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 /// Max time that clients wait for a check. The client that started it may read slowly.
 const MAX_WAIT: Duration = Duration::from_secs(3);
 /// How long refusals count.
-const REFUSAL_PERIOD: Duration = Duration::from_secs(3_600);
+const REFUSAL_PERIOD: Duration = Duration::from_hours(1);
 const MAX_FOLDER_REFUSALS: usize = 3;
 /// After this many, checks go on only in folders where one has succeeded.
 const MAX_SITE_REFUSALS: usize = 32;

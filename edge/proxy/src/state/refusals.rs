@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 use crate::site::guest_checks::hash_folder;
 use crate::state::hash_filter::HashFilter;
 
-const RESULT_TTL: Duration = Duration::from_secs(3_600);
+const RESULT_TTL: Duration = Duration::from_hours(1);
 /// The pause after a request of the stranger that got no answer.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 const MAX_RESULTS: usize = 14_336;

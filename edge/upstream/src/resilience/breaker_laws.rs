@@ -520,7 +520,7 @@ proptest! {
 
 #[test]
 fn the_law_detects_defective_breakers() {
-    let century = Duration::from_secs(100 * 365 * 86_400);
+    let century = Duration::from_hours(100 * 365 * 24);
     let rows = [
         (BreakerSettings { probe_timeout: century, ..SETTINGS }, "nobody is admitted"),
         (BreakerSettings { probes: 3, ..SETTINGS }, "3 probes are out"),

@@ -180,7 +180,7 @@ mod tests {
         let mut now = began();
         let mut latency = LatencyHistogram::new(Duration::from_secs(1), now);
         for _ in 0..1_000 {
-            now += Duration::from_secs(86_400);
+            now += Duration::from_hours(24);
             (0..200).for_each(|_| latency.record(millis(100), now));
             let samples = latency.samples(now);
             assert!((199.9..200.1).contains(&samples), "{samples}");
