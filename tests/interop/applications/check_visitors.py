@@ -43,20 +43,6 @@ def start_wagtail(stage):
     stage.serve(*manage, "runserver", "--noreload", f"127.0.0.1:{stage.port}")
 
 
-def start_nextjs(stage):
-    menu = "".join(f'<Link href="/{page}">{page}</Link>' for page in PAGES)
-    files = {f"app/{page}/page.js": f"export default () => <p>{page}</p>" for page in [".", *PAGES]}
-    files["app/shop/page.js"] += "\nexport const dynamic = 'force-dynamic'"
-    files["app/layout.js"] = f"""import Link from 'next/link'
-        export default ({{ children }}) => <html><body>{menu}{{children}}</body></html>"""
-    for name, text in (files | {"package.json": "{}"}).items():
-        (stage.folder / name).parent.mkdir(parents=True, exist_ok=True)
-        (stage.folder / name).write_text(text)
-    (stage.folder / "node_modules").symlink_to(stage.packages / "next/node_modules")
-    stage.run("node_modules/.bin/next", "build", NEXT_TELEMETRY_DISABLED="1")
-    stage.serve("node_modules/.bin/next", "start", "-H", "127.0.0.1", "-p", str(stage.port))
-
-
 def browse_with_chromium(cdn):
     cdn.run("node", BROWSE, f"http://{cdn.site}/", str(VISITORS))
 
@@ -68,17 +54,25 @@ def browse_with_load(cdn, seconds):
         cdn.run(cdn.meridian, "load", "--visitors", "1", "--seed", str(seed), "--think", pause)
 
 
+def start_edge(cdn, application, options):
+    cdn.start(cdn.meridian, "up", application.origin, *options, "--regions", "fra", "--port", "0")
+    file = cdn.folder / ".meridian/cluster.json"
+    cdn.wait_until("the CDN runs", file.exists, pause=0.1)
+    cdn.site = json.loads(file.read_text())["site"].removeprefix("http://")
+
+
+def count_hits(cdn):
+    """Returns the requests that the edge got, and the percentage of them that it spared the origin."""
+    [status] = cdn.call_edges("/v1/status")
+    requests = status["requests"]["total"]
+    return requests, 100 * (1 - sum(origin["attempts"] for origin in status["origins"]) / requests)
+
+
 def measure_hits(application, options, browse):
-    """Returns the requests that a new edge got, and the percentage of them that it spared the origin."""
     with Stage(application.meridian, application.packages) as cdn:
-        cdn.start(cdn.meridian, "up", application.origin, *options, "--regions", "fra", "--port", "0")
-        file = cdn.folder / ".meridian/cluster.json"
-        cdn.wait_until("the CDN runs", file.exists, pause=0.1)
-        cdn.site = json.loads(file.read_text())["site"].removeprefix("http://")
+        start_edge(cdn, application, options)
         browse(cdn)
-        [status] = cdn.call_edges("/v1/status")
-        requests = status["requests"]["total"]
-        return requests, 100 * (1 - sum(origin["attempts"] for origin in status["origins"]) / requests)
+        return count_hits(cdn)
 
 
 def compare_clients(name, application, options):
@@ -95,7 +89,6 @@ def compare_clients(name, application, options):
 APPLICATIONS = {
     "WordPress": (start_wordpress, "wordpress"),
     "Wagtail": (start_wagtail, "django"),
-    "Next.js": (start_nextjs, "nextjs"),
 }
 
 
@@ -104,6 +97,4 @@ def check(stage):
         with Stage(stage.meridian, stage.packages) as application:
             start(application)
             points = max(compare_clients(name, application, options) for options in [[], ["--preset", preset]])
-        # Most requests to Next.js are prefetches by its scripts, which visitors do not run. Its rows show that limit.
-        if name != "Next.js":
-            claim(f"visitors of {name} are within {MAX_POINTS} points of Chromium", points <= MAX_POINTS, points)
+        claim(f"visitors of {name} are within {MAX_POINTS} points of Chromium", points <= MAX_POINTS, points)

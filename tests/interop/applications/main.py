@@ -8,6 +8,7 @@ import check_nextjs
 import check_oauth2_proxy
 import check_video
 import check_visitors
+import check_visits
 import check_vite
 import check_wagtail
 import check_wordpress
@@ -22,6 +23,7 @@ CHECKS = {
     "oauth2-proxy": check_oauth2_proxy,
     "video": check_video,
     "visitors": check_visitors,
+    "visits": check_visits,
 }
 
 meridian, packages, *names = sys.argv[1:]
