@@ -134,11 +134,6 @@ impl Merger {
     }
 }
 
-/// Whether a reload of the role `C` applies a change of the dotted `key`, unless [`Role::restart_keys`] names it.
-pub fn is_reloadable<C: Role>(key: &str) -> bool {
-    C::RELOADABLE.iter().any(|reloadable| is_within(key, reloadable))
-}
-
 /// Whether `key` is `table`, or a key below it.
 fn is_within(key: &str, table: &str) -> bool {
     key.strip_prefix(table).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))

@@ -11,8 +11,7 @@ use crate::query::Query;
 use crate::site_rule::SiteRule;
 
 struct Lists {
-    cookies: Vec<String>,
-    /// `cookies`, sorted by their [packed](pack_start) text before the star.
+    /// The patterns of cookies, sorted by their [packed](pack_start) text before the star.
     sorted_cookies: Vec<(u128, String)>,
     parameters: Vec<String>,
 }
@@ -30,7 +29,7 @@ static LISTS: LazyLock<Lists> = LazyLock::new(|| {
     let add_start = |pattern: &String| (pack_start(pattern.trim_end_matches('*')), pattern.clone());
     let mut sorted_cookies: Vec<_> = cookies.iter().map(add_start).collect();
     sorted_cookies.sort();
-    Lists { cookies, sorted_cookies, parameters: preset.query.drop }
+    Lists { sorted_cookies, parameters: preset.query.drop }
 });
 
 /// Whether the cookie with this name belongs to such a service.
@@ -50,11 +49,6 @@ fn pack_start(text: &str) -> u128 {
     let mut bytes = [0; 16];
     bytes.iter_mut().zip(text.bytes()).for_each(|(slot, byte)| *slot = byte);
     u128::from_be_bytes(bytes)
-}
-
-/// The patterns for the names of such cookies.
-pub fn list_tracking_cookies() -> &'static [String] {
-    &LISTS.cookies
 }
 
 /// Whether the query parameter with this name belongs to such a service.
@@ -79,9 +73,9 @@ mod tests {
 
     #[test]
     fn the_search_finds_what_any_pattern_matches() {
-        let patterns = list_tracking_cookies();
+        let patterns = Vec::from_iter(LISTS.sorted_cookies.iter().map(|(_, pattern)| pattern));
         let mut names = vec![String::new(), "sessionid".to_owned()];
-        for pattern in patterns {
+        for pattern in &patterns {
             names.extend(["", "0", "~"].map(|filler| pattern.replace('*', filler)));
             for length in 1..=pattern.len() {
                 let start = pattern.get(..length).unwrap();

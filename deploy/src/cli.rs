@@ -30,6 +30,7 @@ pub(crate) mod traffic;
 pub(crate) mod trust;
 pub(crate) mod tune;
 pub(crate) mod upgrade;
+pub(crate) mod visit;
 
 use std::net::IpAddr;
 use std::num::NonZeroU16;
@@ -331,6 +332,12 @@ pub(crate) struct UpArgs {
     /// or off [default: a short line with the cache outcome; off with --trace or --capacity]
     #[arg(long, value_name = "FORMAT|off")]
     pub(crate) access_log: Option<String>,
+    /// Return when the cluster is ready, and leave it running until `meridian stop`
+    #[arg(long, conflicts_with = "supervised")]
+    pub(crate) detach: bool,
+    /// This is the process that --detach has started
+    #[arg(long, hide = true)]
+    pub(crate) detached: bool,
     /// When ready, print cluster.json instead of the summary
     #[arg(long)]
     pub(crate) json: bool,
@@ -513,7 +520,7 @@ pub(crate) struct ExplainArgs {
     #[arg(long, value_parser = parse_region)]
     pub(crate) region: Option<Region>,
     /// A request header, such as `Accept-Language: de`; repeatable
-    #[arg(long = "header", value_name = "HEADER", value_parser = outage::parse_header)]
+    #[arg(long = "header", value_name = "HEADER")]
     pub(crate) headers: Vec<String>,
     #[command(flatten)]
     pub(crate) single: SingleEdgeArgs,

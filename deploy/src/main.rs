@@ -4,7 +4,7 @@
 //! - [`target`] the cluster or edge that a command addresses · [`discovery`] finds a running one ·
 //!   [`cluster`] its description · [`topology`] its nodes, for reports
 //! - [`retry`] repeats calls to it · [`command_trace`] traces them
-//! - [`url_list`] files of URLs
+//! - [`url_list`] files of URLs · [`visit`] a browser's recorded requests
 //! - [`reachable`] the address of a listener for others
 //! - [`local_authority`] certificates for `localhost`
 //! - [`telemetry`] the log of a node · [`service_manager`] notifies systemd
@@ -32,6 +32,7 @@ mod target;
 mod telemetry;
 mod topology;
 mod url_list;
+mod visit;
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -60,7 +61,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let is_worker = std::env::args_os().nth(1).is_some_and(|command| command == "function-worker");
-    let is_child = is_worker || std::env::args_os().any(|argument| argument == "--supervised");
+    let is_child =
+        is_worker || std::env::args_os().any(|it| it == "--supervised" || it == "--detached");
     run::signals::ignore_harmless_signals(!is_child);
     // Edges start function workers often, so skip the full parsing of the command line for them.
     if is_worker {

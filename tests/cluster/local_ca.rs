@@ -7,7 +7,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use http::{Request, StatusCode};
-use meridian_control_tls::certificate::subject_names;
+use meridian_control_tls::certificate::parse_info;
 use meridian_control_tls::config::for_origins;
 use meridian_control_tls::roots;
 use meridian_tests::client::{Client, Reply, get};
@@ -141,7 +141,7 @@ async fn over_tls(cluster: &Cluster, url: &str, host: &str) -> Reply {
     if host.ends_with("localhost") {
         // gRPC clients reject a certificate of this CA that also lists an address.
         let chain = stream.get_ref().1.peer_certificates().unwrap();
-        assert_eq!(subject_names(chain).unwrap(), [host]);
+        assert_eq!(parse_info(chain).unwrap().names, [host]);
     }
     let mut client = Client::http1_over("https", host, stream).await.unwrap();
     client.send(get("/")).await.unwrap()

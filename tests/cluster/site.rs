@@ -6,6 +6,7 @@ pub(crate) mod changes;
 mod dropped_paths;
 mod files;
 mod homes;
+mod live_tests;
 mod outage_advice;
 mod outage_edits;
 mod outage_purges;

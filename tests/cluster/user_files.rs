@@ -290,6 +290,18 @@ async fn a_redirects_file_may_have_spaces_between_its_columns() {
 }
 
 #[tokio::test]
+async fn an_nginx_map_of_redirects_is_refused_with_its_cause() {
+    let home = tempdir().unwrap();
+    let site = save(&home, "site.toml", &format!("{SITE}[[rule]]\nredirects_file = 'old.map'"));
+    let rows = "/old /new;\n  /a\thttps://shop.example/b;\n";
+    for map in [rows, &format!("map $uri $new {{\n  default \"\";\n{rows}}}\n")] {
+        save(&home, "old.map", map);
+        let ended = Process::run(&["check", &site]).await;
+        assert!(ended.stdout.contains("ends with \";\", as in an nginx map"), "{ended:?}");
+    }
+}
+
+#[tokio::test]
 async fn every_command_reads_the_same_lists() {
     let origin = ScriptedOrigin::start().await;
     origin.script_default(ok("page").header("cache-control", "max-age=600"));

@@ -51,6 +51,7 @@ pub mod variant;
 pub mod writers;
 
 pub mod client;
+pub mod har;
 pub mod hpack;
 pub mod http3;
 pub mod raw;

@@ -17,8 +17,6 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use meridian_config::edge::origin_tls::OriginTls;
 use meridian_control_tls::authority::{Authority, IssuedCertificate, Scope};
-use meridian_control_tls::certificate::Certificate;
-use meridian_control_tls::config::node_server_config;
 use meridian_control_tls::roots;
 use tempfile::TempDir;
 use tokio::io::{AsyncWriteExt, copy, copy_bidirectional, split};
@@ -28,6 +26,8 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::{HandshakeKind, ServerConfig};
 
 /// Why a request was not passed on.
@@ -83,11 +83,10 @@ impl TestAuthority {
     /// A server that requires a client certificate from this CA.
     pub fn mtls_server(&self, name: &str) -> ServerConfig {
         let own = self.authority.issue(&[name], DAY, now()).unwrap();
-        node_server_config(
-            &read(&own),
-            roots::from_pem(self.authority.certificate.as_bytes()).unwrap(),
-        )
-        .unwrap()
+        let ca = roots::from_pem(self.authority.certificate.as_bytes()).unwrap();
+        let verifier =
+            WebPkiClientVerifier::builder_with_provider(ca, Arc::new(default_provider()));
+        build_server(&own, verifier.build().unwrap())
     }
 }
 
@@ -97,16 +96,17 @@ impl Default for TestAuthority {
     }
 }
 
-fn read(made: &IssuedCertificate) -> Certificate {
-    Certificate::from_pem(made.chain.as_bytes(), made.key.as_bytes()).unwrap()
-}
-
 /// Shows the same certificate for every name.
 fn shown(made: &IssuedCertificate) -> ServerConfig {
+    build_server(made, WebPkiClientVerifier::no_client_auth())
+}
+
+fn build_server(made: &IssuedCertificate, clients: Arc<dyn ClientCertVerifier>) -> ServerConfig {
     let chain = CertificateDer::pem_slice_iter(made.chain.as_bytes());
     let key = PrivateKeyDer::from_pem_slice(made.key.as_bytes()).unwrap();
     let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
-    let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+    let builder =
+        builder.with_safe_default_protocol_versions().unwrap().with_client_cert_verifier(clients);
     builder.with_single_cert(chain.collect::<Result<_, _>>().unwrap(), key).unwrap()
 }
 

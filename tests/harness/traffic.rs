@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::client::Client;
+use crate::client::{Client, metric};
 
 /// `GET /v1/traffic?{query}`.
 pub async fn read_traffic(admin: &str, query: &str) -> Value {
@@ -11,7 +11,7 @@ pub async fn read_traffic(admin: &str, query: &str) -> Value {
     reply.json()
 }
 
-/// Asserts that each forwarded request has exactly one cause, and returns their number.
+/// Asserts that each miss of a client has exactly one cause, and returns their number.
 pub async fn check_causes(admin: &str) -> u64 {
     let forwarded =
         ["bypass", "method", "uri-miss", "vary-miss", "miss", "request", "stale", "partial"];
@@ -20,7 +20,13 @@ pub async fn check_causes(admin: &str) -> u64 {
     let count = |value: &Value| value.as_u64().unwrap();
     let by_cause: u64 = requests["by_cause"].as_object().unwrap().values().map(count).sum();
     let by_outcome: u64 = forwarded.iter().map(|name| count(&requests["by_outcome"][name])).sum();
-    assert_eq!(by_cause, by_outcome, "{requests:#}");
+    let read = async |name| metric(admin, name).await as u64;
+    let clients = read("edge_client_requests_total").await;
+    let without_cause = clients - read("edge_client_hits_total").await - by_cause;
+    let local = count(&requests["total"]) - count(&requests["hits"]) - by_outcome;
+    // At a shield, the outcomes include the requests of other edges.
+    let for_edges = count(&requests["total"]) - clients;
+    assert!(without_cause <= local && local <= without_cause + for_edges, "{requests:#}");
     by_cause
 }
 

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use crate::file::read_limited_file;
 use crate::site_rule::redirect_table::entry::{Entry, strip_port};
 use crate::site_rule::redirect_table::loops::{PossibleLoop, check_entries};
-use crate::site_rule::redirect_table::sheet::{Sheet, convert_spaces};
+use crate::site_rule::redirect_table::sheet::{Sheet, convert_spaces, describe_nginx_map};
 use crate::site_rule::redirect_table::stored::{format_entries, read_entries};
 use crate::units::{ByteSize, serde_as_text};
 
@@ -55,7 +55,8 @@ impl RedirectTable {
         let table = Self::parse_sheet(&text).or_else(|rule| {
             convert_spaces(&text).map_or(Err(rule), |table| Self::parse_sheet(&table))
         });
-        table.map_err(|rule| format!("{}: {rule}", path.display()))
+        let explain = |rule| describe_nginx_map(&text).unwrap_or(rule);
+        table.map_err(|rule| format!("{}: {}", path.display(), explain(rule)))
     }
 
     fn parse_sheet(text: &str) -> Result<Self, String> {

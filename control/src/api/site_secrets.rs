@@ -10,7 +10,7 @@ use meridian_config::control::consistency::DataClass;
 use meridian_config::edge::Site;
 use meridian_config::edge::s3_key::stored::migrate_bucket_keys;
 use meridian_config::edge::site_json::stored_site_from_json;
-use meridian_config::stored_site::{rename_old_keys, upgrade_site};
+use meridian_config::stored_site::upgrade_site;
 use meridian_control_steering::api_error::ApiError;
 use meridian_control_tls::encrypted_sites::{
     decrypt_secrets, encrypt_secrets, upgrade_encrypted_site,
@@ -46,7 +46,6 @@ impl ValidatedValue {
             check_value(context, key, &value)?;
             return Ok(Self { value });
         };
-        rename_old_keys(&mut value); // the console and commands of 0.7.0 send the old names
         if is_redacted(&value) {
             restore(&mut value, &read_stored(context, key).await?)
                 .map_err(|error| ApiError::new(ErrorCode::InvalidValue, error.to_string()))?;

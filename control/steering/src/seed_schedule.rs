@@ -383,7 +383,7 @@ impl SeedScheduler {
                 let Some(url) = index.and_then(|index| state.job.order.urls.get(index)) else {
                     break;
                 };
-                url_bytes += url.url.len();
+                url_bytes += url.measure_json();
                 time += interval.unwrap_or_default();
                 tasks.push(SeedTask {
                     seed: state.job.id.clone(),

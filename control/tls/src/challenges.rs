@@ -55,7 +55,7 @@ mod tests {
     use x509_parser::prelude::{FromDer, X509Certificate};
 
     use super::*;
-    use crate::certificate::subject_names;
+    use crate::certificate::parse_info;
 
     #[test]
     fn a_ca_sees_what_it_expects_and_only_for_its_host() {
@@ -66,7 +66,7 @@ mod tests {
         let challenges = AlpnChallenges::default();
         challenges.replace([proof(None), proof(Some("shop.example"))].iter());
         let shown = challenges.certificate("Shop.example").unwrap();
-        assert_eq!(subject_names(&shown.cert).unwrap(), ["shop.example"]);
+        assert_eq!(parse_info(&shown.cert).unwrap().names, ["shop.example"]);
         let (_, parsed) = X509Certificate::from_der(&shown.cert[0]).unwrap();
         let mut critical = parsed.extensions().iter().filter(|one| one.critical);
         let said = critical.find(|one| one.oid.to_id_string() == "1.3.6.1.5.5.7.1.31").unwrap();

@@ -107,22 +107,6 @@ pub fn for_origins(
     Ok(config)
 }
 
-/// The server configuration for other nodes, which must present a certificate issued by `ca`.
-///
-/// # Errors
-/// If the CA cannot be used.
-pub fn node_server_config(
-    identity: &Certificate,
-    ca: Arc<RootCertStore>,
-) -> Result<ServerConfig, TlsError> {
-    let verifier = WebPkiClientVerifier::builder_with_provider(ca, provider()).build()?;
-    let builder = ServerConfig::builder_with_provider(provider());
-    let builder = builder.with_protocol_versions(MinTlsVersion::Tls13.versions())?;
-    Ok(builder
-        .with_client_cert_verifier(verifier)
-        .with_cert_resolver(Arc::new(SingleCertResolver::new(identity))))
-}
-
 /// The server configuration for nodes and API clients. A certificate that `ca` did not issue fails
 /// the handshake. Clients with a token need no certificate: the service authorizes them.
 ///

@@ -79,17 +79,18 @@ mod tests {
     use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
     use rustls::ServerConfig;
+    use rustls::server::WebPkiClientVerifier;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
     use tokio_rustls::TlsAcceptor;
 
     use super::*;
     use crate::authority::{Authority, IssuedCertificate, Scope};
     use crate::certificate::{Certificate, parse_chain, parse_key};
-    use crate::config::{for_origins, node_server_config};
+    use crate::config::for_origins;
     use crate::crypto::provider;
     use crate::roots;
 
-    const DAY: Duration = Duration::from_secs(86_400);
+    const DAY: Duration = Duration::from_hours(24);
     const HOST: &str = "shop.example";
 
     #[expect(clippy::disallowed_methods, reason = "rustls checks certificates by the real clock")]
@@ -159,7 +160,15 @@ mod tests {
         }
         let asking = || {
             let authority = roots::from_pem(ours.certificate.as_bytes()).unwrap();
-            node_server_config(&read(&good), authority).unwrap()
+            let verifier = WebPkiClientVerifier::builder_with_provider(authority, provider());
+            let builder = ServerConfig::builder_with_provider(provider());
+            let builder = builder.with_safe_default_protocol_versions().unwrap();
+            let chain = parse_chain(good.chain.as_bytes()).unwrap();
+            let key = parse_key(good.key.as_bytes()).unwrap();
+            builder
+                .with_client_cert_verifier(verifier.build().unwrap())
+                .with_single_cert(chain, key)
+                .unwrap()
         };
         let got = greeted(asking(), &ours.certificate, None).await;
         assert!(got.as_ref().is_err_and(|said| said.contains("`identity`")), "{got:?}");

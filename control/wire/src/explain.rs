@@ -109,6 +109,9 @@ pub struct AppliedRules {
 pub struct NotStored {
     /// As `detail` in `Cache-Status`.
     pub reason: String,
+    /// For `no-store` and `private`: the header that has this directive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub header: Option<String>,
     /// Time since that response.
     pub seconds_ago: u64,
 }
@@ -332,8 +335,8 @@ pub struct NextRequest {
     pub refreshes: bool,
     /// Whether a stale response may be served instead of an error.
     pub stale_may_stand_in: bool,
-    /// If it goes upstream: its credentials that are not in the cache key, such as `cookie sid` or
-    /// `header x-api-key`. Its response is then cached only with a stated TTL.
+    /// Its credentials that are not in the cache key, such as `cookie sid` or `header x-api-key`. If
+    /// it goes upstream, its response is then cached only with a stated TTL.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub credentials: Vec<String>,
 }

@@ -150,6 +150,10 @@ pub struct OutageQuery {
     /// The URLs are from the top list, and have lost their queries. One that is not cached is also
     /// looked up with any query, and verdicts have `parts`.
     pub any_query: bool,
+    /// The client's cookies are not known, so a response for any value of `key_cookies` counts,
+    /// unless it belongs to a session.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub any_cookie: bool,
     /// List the styles and scripts of cached pages.
     pub assets: bool,
 }

@@ -22,6 +22,9 @@ use crate::endpoint::Parameter;
 /// batch to fit into one response.
 pub const MAX_URL: usize = 2_048;
 
+/// Max bytes of the request headers of one URL, so that a batch still fits into one response.
+pub const MAX_HEADER_BYTES: usize = 8_192;
+
 /// Max URLs in one response to an edge.
 pub const MAX_TASKS: usize = 32;
 
@@ -143,6 +146,8 @@ pub struct SeedUrl {
     pub size: Option<u64>,
     /// Visitors enter the site here, so even a temporary redirect is kept for an outage.
     pub is_start: bool,
+    /// Request headers, each as `Name: value`.
+    pub headers: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -165,6 +170,10 @@ struct Full {
     /// Visitors enter the site here, so even a temporary redirect is kept for an outage.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_start: bool,
+    /// Request headers, each as `Name: value`. Edges refuse credentials, apart from the site's
+    /// harmless and keyed cookies.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    headers: Vec<String>,
 }
 
 impl SeedUrl {
@@ -180,10 +189,28 @@ impl SeedUrl {
         let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
         let has_host = rest.is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/'));
         if has_host || url.starts_with('/') {
-            Ok(Self { url, sha256: None, size: None, is_start: false })
+            Ok(Self { url, sha256: None, size: None, is_start: false, headers: Vec::new() })
         } else {
             Err(format!("url {url:?} must be http://host/path, https://host/path or /path"))
         }
+    }
+
+    /// Sets the request headers.
+    ///
+    /// # Errors
+    /// The rule that they break.
+    pub fn with_headers(self, headers: Vec<String>) -> Result<Self, String> {
+        // As JSON, a quote or a backslash takes two bytes.
+        let size = serde_json::to_vec(&headers).map_or(usize::MAX, |json| json.len());
+        if size > MAX_HEADER_BYTES {
+            return Err(format!("the headers of {} exceed {MAX_HEADER_BYTES} bytes", self.url));
+        }
+        Ok(Self { headers, ..self })
+    }
+
+    /// The bytes of the URL and its headers as JSON.
+    pub fn measure_json(&self) -> usize {
+        serde_json::to_vec(self).map_or(0, |json| json.len())
     }
 
     /// The min memory of its cached response, in bytes. Without a size, this is only the overhead.
@@ -198,19 +225,19 @@ impl TryFrom<SeedUrlRepr> for SeedUrl {
     fn try_from(repr: SeedUrlRepr) -> Result<Self, String> {
         match repr {
             SeedUrlRepr::Plain(url) => Self::new(url),
-            SeedUrlRepr::Full(Full { url, sha256, size, is_start }) => {
-                Ok(Self { sha256, size, is_start, ..Self::new(url)? })
+            SeedUrlRepr::Full(Full { url, sha256, size, is_start, headers }) => {
+                Self { sha256, size, is_start, ..Self::new(url)? }.with_headers(headers)
             }
         }
     }
 }
 
 impl From<SeedUrl> for SeedUrlRepr {
-    fn from(SeedUrl { url, sha256, size, is_start }: SeedUrl) -> Self {
-        if sha256.is_none() && size.is_none() && !is_start {
+    fn from(SeedUrl { url, sha256, size, is_start, headers }: SeedUrl) -> Self {
+        if sha256.is_none() && size.is_none() && !is_start && headers.is_empty() {
             Self::Plain(url)
         } else {
-            Self::Full(Full { url, sha256, size, is_start })
+            Self::Full(Full { url, sha256, size, is_start, headers })
         }
     }
 }

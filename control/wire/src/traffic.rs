@@ -99,7 +99,7 @@ impl Cause {
     }
 }
 
-/// Requests in some period. `hits`, `local` and `causes` add up to `requests`.
+/// Requests of clients in some period. `hits`, `local` and `causes` add up to `requests`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Totals {
     /// All answered requests.
@@ -114,6 +114,9 @@ pub struct Totals {
     pub errors: u64,
     /// Time that the requests in `causes` waited for their response headers, in microseconds.
     pub miss_micros: u64,
+    /// Requests to origins, with those for seeds, guest checks, refreshes and other edges.
+    #[serde(default)]
+    pub origin_requests: u64,
 }
 
 /// The traffic of one edge since its start, for one site or for all.

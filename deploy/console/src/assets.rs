@@ -12,6 +12,7 @@ static FILES: &[(&str, &str, &[u8])] = &[
     ("breaker.js", SCRIPT, include_bytes!("../web/breaker.js")),
     ("chart.js", SCRIPT, include_bytes!("../web/chart.js")),
     ("charts.css", STYLE, include_bytes!("../web/charts.css")),
+    ("conflicts.js", SCRIPT, include_bytes!("../web/conflicts.js")),
     ("console.css", STYLE, include_bytes!("../web/console.css")),
     ("control.js", SCRIPT, include_bytes!("../web/control.js")),
     ("drains.js", SCRIPT, include_bytes!("../web/drains.js")),

@@ -81,11 +81,11 @@ struct ExplanationWords {
 
 impl ExplanationWords {
     fn new(explanation: &Explanation) -> Self {
-        let Explanation { stored, not_stored, rules, .. } = explanation;
+        let stored = &explanation.stored;
         let variant = stored.iter().find(|variant| variant.selected).or(stored.last());
         Self {
             next: describe_next(explanation),
-            not_stored: not_stored.as_ref().map(|last| describe_uncached(&last.reason, rules)),
+            not_stored: describe_uncached(explanation),
             purges: variant.map(describe_purges).unwrap_or_default(),
             selectors: variant.and_then(describe_selectors),
         }

@@ -1,8 +1,9 @@
 // The control plane: its replicas, what consistency costs, the registers, and values in conflict.
 
-import { DASH, clock, count, h, keep, many, ms } from "./draw.js";
-import { at, live, on, send, watch } from "./live.js";
-import { action, notes, quoted } from "./parts.js";
+import { drawConflict } from "./conflicts.js";
+import { DASH, count, h, keep, many, ms } from "./draw.js";
+import { at, live, on, watch } from "./live.js";
+import { notes } from "./parts.js";
 import { findProblems, lacksQuorum, nameProblem } from "./problems.js";
 import { setText } from "./traffic-common.js";
 
@@ -14,7 +15,6 @@ const OPERATIONS = {
   "read config": "Config read", "write config": "Config write", "read edges": "Edge list read",
 };
 const cityOf = (code) => live.cluster.regions.find(({ region }) => region === code)?.city || code;
-const path = (key) => key.split("/").map(encodeURIComponent).join("/"); // the slashes of a key are those of the path
 const json = (value, room) => JSON.stringify(value, null, room);
 const brief = (value) => { const text = json(value); return text.length > SHORT ? `${text.slice(0, SHORT)}…` : text; };
 
@@ -32,19 +32,6 @@ function replica({ name, region }) {
     term.textContent = `${reachable ? position : `Last seen: ${position.toLowerCase()}`} ${count(applied)}`;
     lag.textContent = behind == null || !reachable ? "" : `Lag: ${many(behind, "entry", "entries")}`;
   } };
-}
-
-/// A register with several values: one of them is chosen.
-function conflict(told) {
-  return ({ key, siblings, effective, etag }) => {
-    const value = ({ value: one, removed, by, at: when, replica: where }) => {
-      const command = `meridian config resolve ${quoted(key)} ${quoted(json(one ?? null))}`;
-      const click = () => send("POST", at("control", `v1/conflicts/${path(key)}/resolve`), { value: one ?? null }, { "If-Match": etag });
-      return h("li", {}, h("pre", {}, removed ? "removed" : json(one, 1)), h("p", { class: "quiet" }, `Written by ${by} at ${where}, ${clock(when)}`,
-        json(one) === json(effective) ? ". Edges use it until one is chosen." : ""), !removed && action("Choose", { command, click, told }));
-    };
-    return { element: h("section", { class: "conflict" }, h("h3", {}, `${key} has ${siblings.length} values`), h("ul", {}, siblings.map(value))) };
-  };
 }
 
 const priceRows = ({ rows, condition }) => rows.filter((row) => row.requests > 0 && row.condition === condition).map((row) => [
@@ -73,7 +60,7 @@ export function controlPage(page, { signal }) {
       : all.length === 1 ? "A single replica needs no consensus, and its data has no other copy." : `The quorum is ${Math.floor(all.length / 2) + 1} of ${all.length} replicas. Without it, purges and configuration changes are rejected.`;
     if (live.cluster) showReplicas(all);
   };
-  const showConflicts = keep(conflicts, ({ key, position }) => `${key} ${position}`, conflict(told));
+  const showConflicts = keep(conflicts, ({ key, position }) => `${key} ${position}`, (one) => ({ element: drawConflict(one, told) }));
   watch(signal, at("control", "v1/config"), ({ registers: all }) => {
     showRegisters(all);
     empty.textContent = all.length ? "" : "No configuration key has a value yet.";

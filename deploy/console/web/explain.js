@@ -3,8 +3,9 @@
 import { h, s, size, span } from "./draw.js";
 
 /// The kind of the next answer, and who gives it. The reasons come from the console, in the words of `meridian explain`.
-function next({ next: { decision } }) {
+function next({ next: { decision, fwd } }) {
   if (decision === "hit") return ["hit", "cache hit"];
+  if (fwd === "vary-miss") return ["miss", "depends on headers"];
   if (decision === "forward") return ["miss", "cache miss"];
   if (decision === "redirect") return ["hit", "redirected"];
   if (decision === "respond") return ["hit", "fixed response"];

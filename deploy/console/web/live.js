@@ -31,6 +31,15 @@ function know(found) {
   try { if (key) sessionStorage.setItem(KEY, key); else sessionStorage.removeItem(KEY); } catch { /* as above */ }
 }
 
+// A new tab gets the key from an open one, so that it is never stored beyond the browser's session.
+const tabs = new BroadcastChannel(KEY);
+tabs.addEventListener("message", ({ data }) => {
+  if (data === null && key && live.state === "live") tabs.postMessage(key);
+  if (data === null || key) return;
+  know(data);
+  again();
+});
+
 /// `meridian up` prints a link with the key behind `#`: it is kept for this tab, and leaves the address.
 export function takeKey() {
   const [, found] = /^#([\w-]{16,})$/.exec(location.hash) ?? [];
@@ -164,6 +173,7 @@ export async function follow() {
     clearInterval(watch);
     stream.abort();
     if (document.hidden || anew) continue;
+    if (locked) tabs.postMessage(null);
     turn(locked ? "locked" : "lost");
     await rest(wait);
     wait = Math.min(wait * 2, LAST);

@@ -25,8 +25,12 @@ const MAX_ASSETS = 20;
 const removeRepeatedAdvice = (row, index, rows) => (row.advice && rows.findIndex(({ site, advice }) => site === row.site && advice === row.advice) < index
   ? { ...row, advice: null, summary: `${row.summary} The advice above covers these too.` } : row);
 
-/** @param {Failure} failure */
-function drawFailure({ site, reason, is_unknown: isUnknown, summary, share, page_share: pageShare, url_count: count, regions, examples, fix, advice, needs_tune: needsTune, copy_command: copyCommand }) {
+/**
+ * @param {Failure} failure
+ * @param {Set<string>} listed The URLs that the list of failing pages has already.
+ */
+function drawFailure({ site, reason, is_unknown: isUnknown, summary, share, page_share: pageShare, url_count: count, regions, examples, fix, advice, needs_tune: needsTune, copy_command: copyCommand }, listed) {
+  const others = examples.filter((url) => !listed.has(url));
   const text = h("pre", {}, advice), status = h("p", { class: "quiet", role: "status" });
   const copy = () => copyAdvice(text, status, fix === "seed" ? "Run it in a terminal." : `Add it to the end of the site file (${site}).`);
   return h("li", {}, h("b", {}, percent(pageShare || share)), h("div", {},
@@ -34,7 +38,7 @@ function drawFailure({ site, reason, is_unknown: isUnknown, summary, share, page
     h("small", {}, `${pageShare ? `${percent(pageShare)} of page views, ` : ""}${percent(share)} of all requests; ${many(count, "URL")} in ${regions.join(", ")}`),
     h("p", {}, summary, needsTune && [" For that rule, run ", h("code", {}, "meridian tune"), " with the URL of the origin."],
       copyCommand && [" To keep every public page, run ", h("code", {}, copyCommand), "."]),
-    examples.map((url) => h("p", {}, linkUrl(url))), count > examples.length && h("p", { class: "quiet" }, `and ${many(count - examples.length, "more URL")}`),
+    others.map((url) => h("p", {}, linkUrl(url))), others.length > 0 && count > examples.length && h("p", { class: "quiet" }, `and ${many(count - examples.length, "more URL")}`),
     advice && h("div", { class: "advice" }, text, h("button", { type: "button", click: copy }, "Copy")), status));
 }
 
@@ -52,15 +56,20 @@ const drawShares = (title, regions, columns) => [h("h2", {}, title),
  * @param {Report} report
  * @param {number} columns
  */
-const drawReport = ({ pages: summary, regions, failures, incomplete_pages: pages }, columns) => [
-  h("section", {}, summary.checked > 0 && drawShares("Page views answered", summary.regions, columns), drawShares("All requests answered", regions, columns),
-    pages.length > 0 && h("h2", {}, `${many(pages.length, "page")} with missing styles or scripts`),
-    Object.entries(Object.assign({}, ...pages.map(({ missing }) => missing))).slice(0, MAX_ASSETS).map(([asset, reason]) =>
-      h("p", {}, linkUrl(asset), ` (${reason}) on ${many(pages.filter(({ missing }) => asset in missing).length, "page")}`))),
-  h("section", {}, h("h2", {}, failures.length ? "What fails" : "No checked URL fails"), h("ol", { class: "causes" },
-    [...failures].sort((one, other) => other.page_share - one.page_share).map(removeRepeatedAdvice).map(drawFailure))),
-  ...drawPages(summary.list),
-];
+function drawReport({ pages: summary, regions, failures, incomplete_pages: pages }, columns) {
+  const listed = new Set(summary.list.filter(({ survives }) => !survives).map(({ url }) => url));
+  const [surviving = "", failing = ""] = drawPages(summary.list);
+  const causes = [...failures].sort((one, other) => other.page_share - one.page_share).map(removeRepeatedAdvice);
+  return [
+    failing,
+    h("section", {}, h("h2", {}, failures.length ? "What fails" : "No checked URL fails"), h("ol", { class: "causes" }, causes.map((cause) => drawFailure(cause, listed)))),
+    h("section", {}, summary.checked > 0 && drawShares("Page views answered", summary.regions, columns), drawShares("All requests answered", regions, columns),
+      pages.length > 0 && h("h2", {}, `${many(pages.length, "page")} with missing styles or scripts`),
+      Object.entries(Object.assign({}, ...pages.map(({ missing }) => missing))).slice(0, MAX_ASSETS).map(([asset, reason]) =>
+        h("p", {}, linkUrl(asset), ` (${reason}) on ${many(pages.filter(({ missing }) => asset in missing).length, "page")}`))),
+    surviving,
+  ];
+}
 
 /**
  * @param {HTMLElement} page
@@ -100,7 +109,7 @@ export function outagePage(page, { signal }) {
   const start = () => { if (latest === 0 && getCluster()) check(); };
   page.replaceChildren(h("div", { class: "overview" }, h("div", {}, title, note, problem),
     choice("Show what fails", "after", TIMES, after, (/** @type {string} */ time) => { after = time; urlCheck.reset(); check(); }),
-    h("button", { type: "button", click: check }, "Check again")), urlCheck.element, results,
+    h("button", { type: "button", click: check }, "Check again")), results, urlCheck.element,
   h("p", { class: "quiet" }, h("code", {}, "meridian outage"), " prints this report. ", h("code", {}, "meridian open --outage"), " shows the outage in your browser only."));
   on("cluster", signal, start);
   on("recovery", signal, () => { if (hasFailed) check(); });

@@ -18,10 +18,19 @@ const selected = ({ selectors, soft, except_immutable: keepsImmutable }) => `${s
 /// Without the key, the console cannot tell which site has the host of a URL.
 const nameSites = ({ sites }) => (!sites ? DASH : sites.join(", ") || "All sites");
 
+/// Asks before a purge that empties a whole site; `true` for any other.
+function confirmPurge(kind, text, soft) {
+  const isPrefix = kind === "prefix" || (kind === "url" && text.endsWith("*"));
+  const coversSite = kind === "host" || (isPrefix && /^(https?:\/\/[^/]+|[^/]+(?=\/))?\/?\*?$/i.test(text));
+  if (kind !== "all" && !coversSite) return true;
+  const question = kind === "all" ? "Purge everything, of all sites?" : `Purge the whole site?\n\nThe ${kind === "host" ? "host" : "prefix"} ${text} covers all of it.`;
+  return confirm(`${question}\n\n${soft ? "Every cached response must be revalidated" : "Every page must be fetched again"} from the origin.`);
+}
+
 /// The form: what to purge, and the same as a command. The console reads the text, as the command does.
-/// `path` comes from a list whose rows stand for all its queries, which only a prefix covers.
+/// `path` comes from a list whose rows stand for all its queries, which only a prefix covers. For a home page, that would be the whole site.
 function order(ordered, path) {
-  let kind = path ? "prefix" : "url";
+  let kind = path && !/^(https?:\/\/)?[^/]*\/$/.test(path) ? "prefix" : "url";
   const text = h("input", { name: "what", value: path || "/", required: true, autocomplete: "off", autocapitalize: "none", spellcheck: "false", "aria-label": "What to purge" });
   const soft = h("input", { type: "checkbox", name: "soft" }), told = h("p", { class: "told", role: "status" });
   const covered = h("p", { class: "quiet", hidden: kind !== "prefix" }, "A prefix covers every query, and every longer path.");
@@ -35,7 +44,7 @@ function order(ordered, path) {
   };
   const click = async () => {
     told.textContent = "";
-    if (kind === "all" && !confirm(`Purge everything, of all sites?\n\n${soft.checked ? "Every cached response must be revalidated" : "Every page must be fetched again"} from the origin.`)) {
+    if (!confirmPurge(kind, text.value.trim(), soft.checked)) {
       told.textContent = "Nothing was purged.";
       return;
     }

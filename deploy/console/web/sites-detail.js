@@ -4,7 +4,7 @@ import { h, many } from "./draw.js";
 import { at } from "./live.js";
 import { showError } from "./messages.js";
 import { refresh } from "./parts.js";
-import { call, createAction, createStatus, drawDiff, removal } from "./sites-common.js";
+import { call, capitalize, createAction, createStatus, drawDiff, removal } from "./sites-common.js";
 import { createEditor, drafts } from "./sites-editor.js";
 import { drawHistory } from "./sites-history.js";
 import { createRolloutView, drawRolloutForm } from "./sites-rollout.js";
@@ -18,6 +18,7 @@ import { setText, startPolling } from "./traffic-common.js";
  */
 
 const POLL_INTERVAL = 1500;
+const BUSY = "another action was still finishing, so nothing was done: try again";
 const CHANGED = "This site has changed since you opened it.";
 /** @type {Record<string, string>} */
 const NOTES = { new: "This site is not saved yet.", file: "This site comes from the options of meridian up. A save moves it to the control plane." };
@@ -104,14 +105,17 @@ export async function openSite(page, name, left, message) {
   if (left.aborted) return;
   const closing = new AbortController(), signal = AbortSignal.any([left, closing.signal]);
   const editor = createEditor(name, stored, signal), { area, getEdit } = editor, changes = createChanges(name, getEdit);
+  let hasRefused = false;
   /** @param {() => unknown} change Until the site is shown again, typed text would be lost. */
   const apply = async (change) => {
-    if (area.readOnly) return;
+    hasRefused = area.readOnly;
+    if (hasRefused) throw new Error(BUSY);
     area.readOnly = true;
     try {
       await editor.awaitChecks(); // one that the change overtakes would report a conflict
       await openSite(page, name, left, await change());
       closing.abort();
+      if (hasRefused) page.querySelector(".result")?.append(h("p", { class: "fail" }, `✕ ${capitalize(BUSY)}.`)); // the first message has gone with the old page
     } finally {
       area.readOnly = false;
     }

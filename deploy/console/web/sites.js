@@ -12,7 +12,7 @@ import { getCluster } from "./traffic-common.js";
 
 const MAX_ROWS = 100;
 const NAME = "[a-z0-9\\-]{1,63}";
-const SOURCES = { control: "control plane", file: "edge files", conflict: "✕ conflict" };
+const SOURCES = { control: "control plane", file: "edge files", conflict: "✕ conflict", new: "this tab only" };
 
 await new Promise((load, error) => document.head.append(h("link", { rel: "stylesheet", href: "sites.css", load, error })));
 
@@ -24,6 +24,7 @@ function drawAddForm() {
   const click = async () => {
     const { source, version } = await call("GET", `/v1/sites/${name.value}`);
     if (source !== "new") throw new Error(`site ${name.value} exists`);
+    if (drafts.has(name.value)) throw new Error(`site ${name.value} has an unsaved draft: open it in the list`);
     const list = String(hosts.value).split(/[\s,]+/).filter(Boolean).map((host) => JSON.stringify(host));
     const text = `name = "${name.value}"\nhosts = [${list.join(", ")}]\norigin = ${JSON.stringify(origin.value.trim())}\n`;
     drafts.set(name.value, { version, text });
@@ -37,8 +38,11 @@ function drawAddForm() {
 /** @type {(page: HTMLElement, signal: AbortSignal) => Promise<void>} */
 async function openList(page, signal) {
   /** @type {[string, Listed][]} */
-  const sites = Object.entries((await call("GET", "/v1/sites")).sites);
+  const stored = Object.entries((await call("GET", "/v1/sites")).sites);
   if (signal.aborted) return;
+  /** @type {[string, Listed][]} */
+  const added = [...drafts.keys()].filter((name) => stored.every(([other]) => other !== name)).map((name) => [name, { source: "new", settings: {} }]);
+  const sites = [...added, ...stored];
   const list = h("div"), filter = h("input", { "aria-label": "Filter", placeholder: "Filter by name or host", hidden: sites.length < 10 });
   const show = () => {
     const found = sites.filter(([name, { settings }]) => `${name} ${settings.hosts ?? ""}`.includes(filter.value.trim().toLowerCase()));
@@ -51,7 +55,7 @@ async function openList(page, signal) {
   filter.addEventListener("input", show);
   show();
   const outcome = h("p", { class: "status", tabindex: -1 }, removal.message);
-  page.replaceChildren(h("h1", {}, many(sites.length, "site")), outcome, h("div", { class: "panes" }, h("section", { class: "list" }, filter, list), drawAddForm()));
+  page.replaceChildren(h("h1", {}, many(stored.length, "site")), outcome, h("div", { class: "panes" }, h("section", { class: "list" }, filter, list), drawAddForm()));
   if (removal.message) outcome.focus();
   removal.message = "";
 }

@@ -28,6 +28,7 @@ import { menu } from "./parts.js";
  * @property {number} local
  * @property {number} errors
  * @property {number} hit_ratio
+ * @property {number} spared
  * @property {CauseRow[]} causes
  * @property {Record<string, TopRow[]>} top
  * @typedef {(filters: Record<string, string>) => void} ShowRequests Sets the filters of the tail and moves to it.

@@ -45,7 +45,7 @@ function createSummary(showErrors) {
     if (report.edges === 0) return showMessage(report.unreachable.length ? "No edge has sent its statistics. Retrying." : "The cluster has no edges.");
     const none = report.site && report.sites[report.site] ? "No requests since the site changed. " : "No requests yet. ";
     setText(text, report.requests === 0 ? none : `All regions since ${formatSince(report.since)}: ${many(report.requests, "request")} at ${
-      many(report.edges, "edge")}, hit ratio ${percent(report.hit_ratio)}${report.errors ? ", " : "."}`);
+      many(report.edges, "edge")}, hit ratio ${percent(report.hit_ratio)}, origin spared ${percent(report.spared)}${report.errors ? ", " : "."}`);
     setText(errors, `${count(report.errors)} with status 5xx`);
     errors.hidden = report.errors === 0;
     load.hidden = report.requests > 0;

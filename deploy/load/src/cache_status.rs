@@ -237,11 +237,6 @@ impl<'a> Member<'a> {
     }
 }
 
-/// Parses the values of all `Cache-Status` lines, in order.
-pub fn parse_claim<'a>(lines: impl Iterator<Item = &'a str>) -> CacheClaim {
-    Member::parse_last(lines).map_or(CacheClaim::Unknown, Member::claim)
-}
-
 /// Parses the headers of caches without `Cache-Status`: nginx's `X-Cache-Status`, or the common
 /// `X-Cache`, such as `HIT` or `miss from a.example`.
 pub fn parse_x_cache(value: &str) -> CacheClaim {
@@ -292,7 +287,7 @@ mod tests {
     use http::StatusCode;
 
     use super::{
-        CacheClaim, CacheStatus, ForwardReason, hash_name, is_stale, parse_claim, parse_x_cache,
+        CacheClaim, CacheStatus, ForwardReason, Member, hash_name, is_stale, parse_x_cache,
         parse_x_varnish,
     };
 
@@ -325,7 +320,8 @@ mod tests {
             (&[], CacheClaim::Unknown),
         ];
         for (lines, want) in rows {
-            assert_eq!(parse_claim(lines.iter().copied()), want, "{lines:?}");
+            let claim = Member::parse_last(lines.iter().copied()).map(Member::claim);
+            assert_eq!(claim.unwrap_or(CacheClaim::Unknown), want, "{lines:?}");
         }
     }
 

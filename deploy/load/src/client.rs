@@ -15,9 +15,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use h2::Reason;
 use h2::client::{Builder, SendRequest};
-use http::header::{HeaderValue, RANGE, USER_AGENT};
+use http::header::{AUTHORIZATION, HeaderValue, RANGE, USER_AGENT};
 use http::uri::{Authority, PathAndQuery, Scheme};
-use http::{HeaderMap, Request, StatusCode, Uri};
+use http::{HeaderMap, Method, Request, StatusCode, Uri};
 use hyper::rt::Executor;
 use hyper_util::rt::TokioExecutor;
 use meridian_control_node::stream::{BufferedSocket, Stream};
@@ -52,6 +52,12 @@ impl RequestHeaders {
     fn format_range(&self) -> Option<String> {
         self.range.as_ref().map(|range| format!("bytes={}-{}", range.start, range.end - 1))
     }
+}
+
+/// The head of a visitor's request, without its target.
+pub(crate) struct BrowserRequest {
+    pub(crate) method: Method,
+    pub(crate) headers: HeaderMap,
 }
 
 /// Status, size and cache status of a complete response.
@@ -95,13 +101,14 @@ pub(crate) struct Client {
 
 enum Transport {
     Http1(Http1Client),
-    Http2(SharedHttp2, Authority),
+    Http2(SharedHttp2, Authority, HeaderMap),
 }
 
 /// A dedicated HTTP/1.1 connection, opened on demand.
 struct Http1Client {
     /// `None` before the first request and after errors.
     connection: Option<Connection>,
+    method: Method,
     host: HeaderValue,
     /// The header lines after `Host`.
     header_bytes: Vec<u8>,
@@ -128,15 +135,28 @@ impl Client {
         timeout: Duration,
         connection: SharedHttp2,
     ) -> Option<Self> {
-        let transport = Transport::Http2(connection, Authority::try_from(host.as_bytes()).ok()?);
+        let transport = Transport::Http2(
+            connection,
+            Authority::try_from(host.as_bytes()).ok()?,
+            HeaderMap::new(),
+        );
         Some(Self { server: server.clone(), timeout, timer: None, transport })
+    }
+
+    /// Sets further headers of all requests.
+    pub(crate) fn with_headers(mut self, headers: &HeaderMap) -> Self {
+        match &mut self.transport {
+            Transport::Http1(client) => client.set_headers(headers),
+            Transport::Http2(_, _, common) => common.clone_from(headers),
+        }
+        self
     }
 
     /// The scheme and host of a request with these headers.
     pub(crate) fn find_site(&self, headers: Option<&RequestHeaders>) -> Option<Url> {
         let scheme = if self.server.tls().is_some() { "https" } else { "http" };
         let host = match (headers.and_then(|headers| headers.host.as_ref()), &self.transport) {
-            (Some(host), _) | (None, Transport::Http2(_, host)) => host.as_str(),
+            (Some(host), _) | (None, Transport::Http2(_, host, _)) => host.as_str(),
             (None, Transport::Http1(client)) => client.host.to_str().ok()?,
         };
         Url::parse(&format!("{scheme}://{host}/")).ok()
@@ -171,17 +191,18 @@ impl Client {
         outcome
     }
 
-    /// Like `get`, with more header `lines`. Also returns the headers and the start of the body.
+    /// Sends a browser's request. Also returns the headers and the start of the body.
     pub(crate) async fn fetch(
         &mut self,
         path: &PathAndQuery,
-        lines: &str,
+        request: &BrowserRequest,
     ) -> Result<(ResponseSummary, HeaderMap, Vec<u8>), RequestError> {
         let Transport::Http1(client) = &mut self.transport else {
             return Err(RequestError::Io(io::ErrorKind::Unsupported.into()));
         };
         client.keeps_headers = true;
-        client.set_headers(lines.as_bytes());
+        client.method.clone_from(&request.method);
+        client.set_headers(&request.headers);
         let mut bytes = 0;
         let mut body = Vec::new();
         let collect = |chunk: &[u8]| {
@@ -211,7 +232,7 @@ impl Client {
                 let (head, retried) = client.send_get(&self.server, path, headers, count).await?;
                 Ok(ResponseSummary::from_head(head, bytes, retried))
             }
-            Transport::Http2(connection, authority) => {
+            Transport::Http2(connection, authority, common) => {
                 let scheme = if self.server.tls().is_some() { Scheme::HTTPS } else { Scheme::HTTP };
                 let mut target = http::uri::Parts::default();
                 target.scheme = Some(scheme);
@@ -220,13 +241,14 @@ impl Client {
                 target.path_and_query = Some(path.clone());
                 let target = Uri::from_parts(target).expect("all three parts are there");
                 let sender = connection.sender(&self.server).await?;
-                match send_http2(sender, target.clone(), headers).await {
+                match send_http2(sender, target.clone(), common, headers).await {
                     // The server accepts no more requests on this connection (RFC 9113 §6.8), and
                     // has not processed this one.
                     Err(error) if is_retryable(&error) => {
                         let sender = connection.sender(&self.server).await?;
-                        let response =
-                            send_http2(sender, target, headers).await.map_err(from_h2_error)?;
+                        let response = send_http2(sender, target, common, headers)
+                            .await
+                            .map_err(from_h2_error)?;
                         Ok(ResponseSummary { retried: true, ..response })
                     }
                     outcome => outcome.map_err(from_h2_error),
@@ -240,19 +262,27 @@ impl Http1Client {
     fn new(host: &HeaderValue) -> Self {
         let mut client = Self {
             connection: None,
+            method: Method::GET,
             host: host.clone(),
             header_bytes: Vec::new(),
             request: Vec::new(),
             keeps_headers: false,
         };
-        client.set_headers(b"");
+        client.set_headers(&HeaderMap::new());
         client
     }
 
-    /// Sets further header lines, each after a line break.
-    fn set_headers(&mut self, lines: &[u8]) {
-        self.header_bytes =
-            [b"\r\nUser-Agent: ", AGENT_NAME.as_bytes(), lines, b"\r\n\r\n"].concat();
+    fn set_headers(&mut self, headers: &HeaderMap) {
+        let agent =
+            (!headers.contains_key(USER_AGENT)).then_some(("User-Agent", AGENT_NAME.as_bytes()));
+        let lines = headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
+        self.header_bytes.clear();
+        for (name, value) in agent.into_iter().chain(lines) {
+            for part in [b"\r\n", name.as_bytes(), b": ", value] {
+                self.header_bytes.extend_from_slice(part);
+            }
+        }
+        self.header_bytes.extend_from_slice(b"\r\n\r\n");
     }
 
     fn encode_request(&mut self, path: &PathAndQuery, headers: Option<&RequestHeaders>) {
@@ -261,7 +291,10 @@ impl Http1Client {
         self.request.clear();
         let host = headers.and_then(|headers| headers.host.as_ref());
         let host = host.map_or(self.host.as_bytes(), |host| host.as_str().as_bytes());
-        for part in [b"GET ", slash.as_bytes(), target.as_bytes(), b" HTTP/1.1\r\nHost: ", host] {
+        let method = self.method.as_str().as_bytes();
+        for part in
+            [method, b" ", slash.as_bytes(), target.as_bytes(), b" HTTP/1.1\r\nHost: ", host]
+        {
             self.request.extend_from_slice(part);
         }
         if let Some(range) = headers.and_then(RequestHeaders::format_range) {
@@ -358,11 +391,13 @@ impl SharedHttp2 {
 async fn send_http2(
     mut sender: SendRequest<Bytes>,
     target: Uri,
+    common: &HeaderMap,
     headers: Option<&RequestHeaders>,
 ) -> Result<ResponseSummary, h2::Error> {
     let mut request = Request::new(());
     *request.uri_mut() = target;
-    request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(AGENT_NAME));
+    request.headers_mut().clone_from(common);
+    request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static(AGENT_NAME));
     if let Some(Ok(range)) =
         headers.and_then(RequestHeaders::format_range).map(HeaderValue::try_from)
     {
@@ -455,7 +490,7 @@ async fn fetch_once(
     };
     let mut client = Http1Client::new(&host);
     if let Some(credentials) = credentials {
-        client.set_headers(&[b"\r\nAuthorization: ", credentials.as_bytes()].concat());
+        client.set_headers(&HeaderMap::from_iter([(AUTHORIZATION, credentials.clone())]));
     }
     let result = tokio::time::timeout(timeout, client.send_get(server, path, None, collect)).await;
     let result = result.map_err(|_elapsed| format!("no answer within {timeout:?}"))?;

@@ -3,6 +3,7 @@
 //! # Invariants
 //! - A metric that is missing from either report is not compared.
 
+use meridian_config::units::HumanDuration;
 use serde::{Deserialize, Serialize};
 
 use crate::document::{Document, Section};
@@ -15,6 +16,9 @@ use crate::report::{Latency, Report};
 pub struct Comparison {
     /// Differences that make the reports hard to compare.
     pub notes: Vec<String>,
+    /// The settings of the CDN that differ, each with both values.
+    #[serde(default)]
+    pub settings: Vec<String>,
     /// One row per metric.
     pub rows: Vec<Row>,
 }
@@ -54,9 +58,7 @@ type MetricGetter = fn(&Report) -> Option<f64>;
 const METRICS: [(&str, Unit, MetricGetter); 16] = [
     ("hit ratio, measured", Unit::Ratio, |report| report.total.hit_ratio),
     ("hit ratio, claimed", Unit::Ratio, |report| report.total.claimed_hit_ratio),
-    ("hit ratio, predicted", Unit::Ratio, |report| {
-        report.predicted.as_ref().map(|predicted| predicted.ratios.hit_ratio)
-    }),
+    ("hit ratio, predicted", Unit::Ratio, find_prediction),
     ("byte hit ratio, measured", Unit::Ratio, |report| report.total.byte_hit_ratio),
     ("requests/s", Unit::Count, |report| Some(report.total.requests_per_second)),
     ("requests", Unit::Count, |report| Some(report.total.requests as f64)),
@@ -71,6 +73,56 @@ const METRICS: [(&str, Unit, MetricGetter); 16] = [
     ("latency p99 of misses", Unit::Seconds, |report| outcome_p99(report, "forwarded")),
     ("time spent in the load generator", Unit::Ratio, |report| Some(report.tool.busy)),
 ];
+
+/// The simulation lets nothing expire, so it says nothing about a run in which responses did.
+fn find_prediction(report: &Report) -> Option<f64> {
+    let is_short = |[shortest, _]: [u32; 2]| f64::from(shortest) < report.duration_seconds;
+    let predicted = report.predicted.as_ref().filter(|_| !report.ttl_seconds.is_some_and(is_short));
+    predicted.map(|predicted| predicted.ratios.hit_ratio)
+}
+
+/// Describes one setting of a run; `None` if the report does not show it.
+type SettingGetter = fn(&Report) -> Option<String>;
+
+const SETTINGS: [(&str, SettingGetter); 6] = [
+    ("memory of each edge", |report| report.cache_bytes[0].map(format_bytes)),
+    ("disk of each edge", |report| {
+        let [memory, disk] = report.cache_bytes;
+        memory.map(|_| disk.map_or("none".to_owned(), format_bytes))
+    }),
+    ("regions", |report| {
+        Some(Vec::from_iter(report.regions.iter().map(|it| it.region.as_str())).join(", "))
+    }),
+    ("number of edges", |report| {
+        Some(report.regions.iter().map(|region| region.edges.len()).sum::<usize>().to_string())
+    }),
+    ("shields", |report| {
+        Some(if report.shields.is_empty() { "none".to_owned() } else { report.shields.join(", ") })
+    }),
+    ("warm-up", |report| Some(format!("{} requests", report.warm_up))),
+];
+
+fn format_ttls([shortest, longest]: [u32; 2]) -> String {
+    let [min, max] = [shortest, longest].map(|seconds| HumanDuration::secs(seconds.into()));
+    if longest.abs_diff(shortest) <= 1 { max.to_string() } else { format!("{min} to {max}") }
+}
+
+fn list_changed_settings(before: &Report, after: &Report) -> Vec<String> {
+    let describe = |name, old, new| format!("{name}: {old} before, {new} after");
+    let mut changes = Vec::new();
+    // Caches report whole seconds, so the same TTL may seem one second shorter.
+    if let (Some(old), Some(new)) = (before.ttl_seconds, after.ttl_seconds)
+        && old.iter().zip(new).any(|(old, new)| old.abs_diff(new) > 1)
+    {
+        changes.push(describe("TTL", format_ttls(old), format_ttls(new)));
+    }
+    for (name, get) in SETTINGS {
+        if let Some((old, new)) = get(before).zip(get(after)).filter(|(old, new)| old != new) {
+            changes.push(describe(name, old, new));
+        }
+    }
+    changes
+}
 
 fn total_latency(report: &Report, get: fn(&Latency) -> f64) -> Option<f64> {
     report.total.latency_seconds.as_ref().map(get)
@@ -103,6 +155,7 @@ pub fn compare(before: &Report, after: &Report) -> Comparison {
     };
     Comparison {
         notes: notes.map(|(what, _)| format!("the {what} differ")).collect(),
+        settings: list_changed_settings(before, after),
         rows: METRICS.map(row).to_vec(),
     }
 }
@@ -132,14 +185,15 @@ pub fn describe_comparison(before: &Report, after: &Report) -> Document {
     let p99 =
         describe("p99 latency", |report| total_latency(report, |all| all.p99).map(format_duration));
     let errors = describe("errors", |report| Some(report.total.failed().to_string()));
+    let settings =
+        comparison.settings.iter().map(|change| format!("The runs differ in the {change}."));
+    let doubts = comparison.notes.iter();
+    let doubts =
+        doubts.map(|note| format!("This may be because {note}: repeat the runs with equal ones."));
     Document {
         title: "Comparison of two load tests".to_owned(),
         answer: format!("Hits went from {hits}, p99 latency from {p99}, and errors from {errors}."),
-        advice: comparison
-            .notes
-            .iter()
-            .map(|note| format!("This may be because {note}: repeat the runs with equal ones."))
-            .collect(),
+        advice: settings.chain(doubts).collect(),
         figures,
         plots: plot_comparison(&before.timeline, &after.timeline),
         sections: vec![Section::from_rows("All figures", &["", "before", "after", "change"], rows)],

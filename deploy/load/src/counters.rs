@@ -52,6 +52,8 @@ pub(crate) struct EdgeCounters {
     pub(crate) sizes: HashMap<u64, u64, RandomState>,
     /// The longest observed TTL by path, in a replay.
     pub(crate) ttls: HashMap<u64, u32, RandomState>,
+    /// The shortest and the longest TTL of the responses that have one.
+    pub(crate) ttl_range: Option<[u32; 2]>,
     /// Responses for objects that must not be cached.
     pub(crate) private: u64,
     pub(crate) errors: BTreeMap<ErrorKind, u64>,
@@ -256,6 +258,7 @@ impl EdgeCounters {
             outbound_example: None,
             sizes: HashMap::default(),
             ttls: HashMap::default(),
+            ttl_range: None,
             private: 0,
             errors: BTreeMap::new(),
             examples: BTreeMap::new(),
@@ -328,6 +331,7 @@ impl EdgeCounters {
             let before = self.fetched_at.insert(job.key, timing.sent_at + timing.response_time);
             self.duplicate_fetches += u64::from(before.is_some_and(|ended| timing.sent_at < ended));
         }
+        self.add_ttls(response.ttl.filter(|ttl| *ttl > 0).map(|ttl| [ttl; 2]));
         if let Some(ttl) = response.ttl.filter(|_| job.logged.is_some()) {
             let known = self.ttls.entry(job.key).or_default();
             *known = ttl.max(*known);
@@ -414,6 +418,13 @@ impl EdgeCounters {
         self.errors.values().sum()
     }
 
+    fn add_ttls(&mut self, range: Option<[u32; 2]>) {
+        let Some([min, max]) = range else { return };
+        let [shortest, longest] = self.ttl_range.get_or_insert([min, max]);
+        *shortest = min.min(*shortest);
+        *longest = max.max(*longest);
+    }
+
     /// Adds the counts of another edge. A path requested from both edges counts twice, because each
     /// has its own cache.
     pub(crate) fn merge(&mut self, other: &Self) {
@@ -435,6 +446,7 @@ impl EdgeCounters {
             self.outbound_example.clone_from(&other.outbound_example);
         }
         self.private += other.private;
+        self.add_ttls(other.ttl_range);
         for (fwd, count) in &other.forwarded {
             *self.forwarded.entry(*fwd).or_default() += count;
         }

@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //! - Every path is on the site, and is percent-encoded, so it is safe to print in a terminal.
-//! - A crawl requests each path once. It fetches the assets of a page before the next page, so a
+//! - A crawl follows each path once. It fetches the assets of a page before the next page, so a
 //!   limit leaves at most one page incomplete.
 //! - Skipped URLs are reported in the notes.
 //! - Its memory is bounded, whatever the pages contain.
@@ -204,7 +204,7 @@ impl Crawl {
             };
             match response {
                 Ok(response) => {
-                    let mut resource = self.read_response(path, &response);
+                    let mut resource = self.describe_response(path, &response, true);
                     let redirects =
                         if response.status.is_redirection() { redirects + 1 } else { 0 };
                     let new = resource.dependencies.iter().filter(|path| self.claim_path(path));
@@ -218,8 +218,28 @@ impl Crawl {
         }
     }
 
-    /// Builds the resource for a response, and queues its links.
-    fn read_response(&mut self, path: String, response: &Response) -> Resource {
+    /// Requests only `path`, even if it has been requested with other headers before.
+    pub async fn visit_url(
+        &mut self,
+        path: String,
+        mut fetch: impl AsyncFnMut(&str) -> FetchResult,
+    ) {
+        if !self.reserve_memory(&path) {
+            return;
+        }
+        match fetch(&path).await {
+            Ok(response) => {
+                let mut resource = self.describe_response(path, &response, false);
+                let keeps_assets = self.keeps_assets;
+                resource.dependencies.retain(|path| keeps_assets && self.reserve_memory(path));
+                self.resources.push(resource);
+            }
+            Err(cause) => self.skip_path(path, &cause),
+        }
+    }
+
+    /// Builds the resource for a response. With `follows`, also queues its links.
+    fn describe_response(&mut self, path: String, response: &Response, follows: bool) -> Resource {
         let status = response.status;
         let syntax = Syntax::from_content_type(&response.read_header("content-type"));
         let syntax = syntax.filter(|_| status.is_success());
@@ -228,9 +248,12 @@ impl Crawl {
             let text = String::from_utf8_lossy(&response.body);
             let found = find_references(&self.site, &path, syntax, &text);
             dependencies.extend(found.assets);
-            let nofollow = if self.follows_any_link { found.nofollow_links } else { Vec::new() };
-            found.links.into_iter().chain(nofollow).for_each(|link| self.queue_page(link));
-            found.external.into_iter().for_each(|url| self.skip_other_host(url));
+            if follows {
+                let nofollow =
+                    if self.follows_any_link { found.nofollow_links } else { Vec::new() };
+                found.links.into_iter().chain(nofollow).for_each(|link| self.queue_page(link));
+                found.external.into_iter().for_each(|url| self.skip_other_host(url));
+            }
         }
         let [cache_control, cache_status, location] =
             ["cache-control", "cache-status", "location"].map(|name| response.read_header(name));

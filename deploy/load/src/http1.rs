@@ -84,7 +84,7 @@ impl Connection {
         self.is_reusable && self.stream.is_idle()
     }
 
-    /// Sends `request`, which has no body and is not a `HEAD`, and passes the response body to
+    /// Sends `request`, which has no body, and passes the response body to
     /// `on_chunk`, whose errors end the call. After an error or a cancelled call the connection is
     /// unusable.
     pub(crate) async fn send_request(
@@ -94,8 +94,12 @@ impl Connection {
     ) -> Result<ResponseHead, SendError> {
         // Cleared first, so that a failed or cancelled call leaves the connection unusable.
         let is_reused = std::mem::take(&mut self.is_reusable);
-        let mut parser =
-            ResponseParser { keeps_headers: self.keeps_headers, ..ResponseParser::default() };
+        let is_head = request.starts_with(b"HEAD ");
+        let mut parser = ResponseParser {
+            keeps_headers: self.keeps_headers,
+            is_head,
+            ..ResponseParser::default()
+        };
         let sent = async {
             self.stream.write_all(request).await?;
             self.stream.flush().await // TLS buffers a part of what is written
@@ -142,6 +146,8 @@ fn is_closed(error: &io::Error) -> bool {
 #[derive(Default)]
 struct ResponseParser {
     keeps_headers: bool,
+    /// The request was a `HEAD`, so the response has no body.
+    is_head: bool,
     /// Some bytes have arrived.
     has_data: bool,
     /// Buffered bytes of an incomplete head or chunk framing.
@@ -195,7 +201,7 @@ impl ResponseParser {
             }
             return Ok(part.map(|(_, length)| length));
         }
-        let head = parse_head(input, false, LIMITS, |raw| {
+        let head = parse_head(input, self.is_head, LIMITS, |raw| {
             let values = |name| raw.list_values(name).flat_map(str::from_utf8);
             let headers = self.keeps_headers.then(|| {
                 let mut headers = HeaderMap::new();

@@ -172,6 +172,7 @@ mod tests {
             requests: None,
             duration: None,
             default_host: None,
+            headers: http::HeaderMap::new(),
             compares_policies: true,
             warm_up: 0,
             repeats_visits: false,

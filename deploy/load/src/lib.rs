@@ -14,7 +14,7 @@
 //! - `workers` runs all connections; `upstream_counts` reads the origin's counters; `origin_series`
 //!   polls them; [`run`](mod@run) a complete run; `summary` computes its report
 //! - `visitors` take the place of the stream and the workers; [`crawl`] finds their URLs, and
-//!   crawls a whole site for other commands
+//!   crawls a whole site for other commands; [`recorded`] a browser's requests, which they can repeat
 //! - [`report`] the results; [`thresholds`] checks them; [`compare`](mod@compare) compares two reports
 //! - [`plan`](mod@plan) simulates a trace offline with other caches: `requests` the sampled trace,
 //!   [`slices`] ranges and large files,
@@ -67,6 +67,7 @@ pub mod plan;
 pub mod policies;
 pub mod predict;
 pub mod progress;
+pub mod recorded;
 mod redirects;
 mod region_cache;
 pub mod region_shares;

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use http::HeaderMap;
 use http::uri::PathAndQuery;
 use meridian_config::units::{NodeName, Region};
 use meridian_control_wire::peers::MAX_PEERS;
@@ -16,6 +17,7 @@ use crate::endpoint::Endpoint;
 use crate::error::LoadError;
 use crate::mix::RequestMix;
 use crate::policies::Policy;
+use crate::recorded::RecordedVisit;
 use crate::region_shares::RegionShares;
 use crate::sizes::SizeDistribution;
 
@@ -40,6 +42,8 @@ pub struct Options {
     pub host: Option<String>,
     /// The `Host` of requests that have none in the trace. Default: the address of the edge.
     pub default_host: Option<String>,
+    /// Further headers of all requests. They replace those of the same name.
+    pub headers: HeaderMap,
     /// The requested objects.
     pub workload: Workload,
     /// Special requests in a generated workload.
@@ -244,6 +248,8 @@ pub enum Workload {
     Visitors {
         /// How many browse at a time.
         count: NonZeroU32,
+        /// The visits that they repeat, in turn. Without any, they follow links.
+        visits: Vec<RecordedVisit>,
     },
 }
 

@@ -53,6 +53,12 @@ pub struct Report {
     /// The hit ratios at the pace of the trace, if it has times.
     #[serde(default)]
     pub real_pace: Option<RealPace>,
+    /// The shortest and the longest TTL of the responses; absent if none had one.
+    #[serde(default)]
+    pub ttl_seconds: Option<[u32; 2]>,
+    /// The sizes of each edge's memory cache and disk cache; absent if unknown, or without a disk.
+    #[serde(default)]
+    pub cache_bytes: [Option<u64>; 2],
     /// The seed of all random choices.
     pub seed: u64,
     /// Description of the schedule.

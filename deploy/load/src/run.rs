@@ -95,11 +95,11 @@ pub async fn run(
     let shields = list_used_shields(&options, &counters).await;
     observed.shields.clone_from(&shields);
     counters.collect_objects(&mut observed);
+    let caches = options.caches.or(reported.map(|(caches, _)| caches));
     // Requests that depend on responses cannot be generated again for a simulation.
     let (simulated, real_pace) = if visitors.is_some() || counters.has_followed_redirects() {
         (None, None)
     } else {
-        let caches = options.caches.or(reported.map(|(caches, _)| caches));
         run_predictions(&options, caches, survey.clone(), observed).await?
     };
     let measured = Measurements {
@@ -117,6 +117,7 @@ pub async fn run(
             && reported.is_some_and(|(_, is_warm)| is_warm)
             && counters.has_earlier_content(!shields.is_empty()),
         warm_up,
+        caches,
         shields,
     };
     let mut report = build_report(&options, &measured, counted, simulated);
@@ -147,7 +148,7 @@ enum Clients {
 
 impl Clients {
     fn new(options: &Arc<Options>, survey: &Survey) -> Result<Self, LoadError> {
-        if let Workload::Visitors { count } = options.workload {
+        if let Workload::Visitors { count, .. } = options.workload {
             return Ok(Self::Visitors(Arc::new(Crowd::new(options, count)?)));
         }
         let allowed = if options.warm_up == 0 { u64::MAX } else { options.warm_up };

@@ -7,6 +7,7 @@ use crate::counters::EdgeCounters;
 use crate::estimate::Estimate;
 use crate::format::{format_count, format_thousands};
 use crate::machine::Machine;
+use crate::options::CacheSettings;
 use crate::options::{
     EdgeIndex, EdgeTarget, Objects, Options, Pacing, Protocol, RegionTarget, Workload,
 };
@@ -111,6 +112,8 @@ pub(crate) struct Measurements<'a> {
     pub(crate) was_warm: bool,
     /// The number of requests before the measurement.
     pub(crate) warm_up: u64,
+    /// The settings of each edge, if they are known.
+    pub(crate) caches: Option<CacheSettings>,
     /// The names of the shields that were used.
     pub(crate) shields: Vec<String>,
 }
@@ -205,6 +208,8 @@ pub(crate) fn build_report(
         workload: describe_workload(&options.workload),
         input: Vec::new(),
         real_pace: None,
+        ttl_seconds: total.counters.ttl_range,
+        cache_bytes: measured.caches.map(|caches| [caches.memory, caches.disk]).unwrap_or_default(),
         seed: options.seed,
         pace: describe_pacing(options.pacing),
         protocol: describe_protocol(options.protocol),
@@ -486,8 +491,12 @@ fn describe_protocol(protocol: Protocol) -> String {
 fn describe_workload(workload: &Workload) -> String {
     match workload {
         Workload::Trace { file } => format!("trace {}", file.display()),
-        Workload::Visitors { count } => {
+        Workload::Visitors { count, visits } if visits.is_empty() => {
             format!("{count} visitors at a time, {PAGES_PER_VISIT} pages each")
+        }
+        Workload::Visitors { count, visits } => {
+            let names = Vec::from_iter(visits.iter().map(|visit| visit.name.as_str()));
+            format!("{count} visitors at a time, who repeat {}", names.join(" and "))
         }
         Workload::Zipf { objects: Objects::Listed(list), alpha } => {
             format!("zipf over {} listed objects, alpha {alpha}", list.len())

@@ -1,7 +1,8 @@
 //! Visitors who browse a site: each starts at `/`, loads pages with their assets, and follows links.
+//! With a recorded visit, each repeats its requests instead.
 //!
 //! # Invariants
-//! - They send only GETs, and only to the front door and the edges.
+//! - They send only GETs and HEADs, and only to the front door and the edges.
 //! - They share no cookies, cached responses or connections.
 //!
 //! Absent on purpose: running scripts, and layout.
@@ -10,6 +11,7 @@ mod browser_cache;
 mod cookies;
 mod counters;
 pub(crate) mod crowd;
+mod replay;
 mod route;
 pub(crate) mod visit;
 
@@ -22,6 +24,7 @@ use tokio::time::sleep;
 
 use crate::visitors::counters::VisitorCounters;
 use crate::visitors::crowd::Crowd;
+use crate::visitors::replay::replay_visit;
 use crate::visitors::visit::Visit;
 use crate::workers::RunContext;
 
@@ -51,7 +54,11 @@ pub(crate) fn spawn_visitors(
             context.stop.run_until_cancelled(sleep(delay)).await;
             let mut number = first_visit + u64::from(index);
             while !context.stop.is_cancelled() && crowd.has_requests_left() {
-                Visit::new(&crowd, &context, region, number).browse().await;
+                let visit = Visit::new(&crowd, &context, region, number);
+                match crowd.select_visit(number) {
+                    Some(recorded) => replay_visit(&visit, recorded).await,
+                    None => visit.browse().await,
+                }
                 number += u64::from(size);
                 if !is_endless {
                     return;

@@ -225,9 +225,12 @@ impl Worker {
                 Some(shared) => {
                     let shared = shared.clone();
                     let client = Client::with_http2(&edge.url, &value, options.timeout, shared);
-                    client.ok_or_else(bad_host)
+                    client.map(|client| client.with_headers(&options.headers)).ok_or_else(bad_host)
                 }
-                None => Ok(Client::new(&edge.url, &value, options.timeout)),
+                None => {
+                    Ok(Client::new(&edge.url, &value, options.timeout)
+                        .with_headers(&options.headers))
+                }
             }
         };
         let think_time = options.pacing.think_time();

@@ -459,6 +459,7 @@ mod tests {
             requests: NonZeroU64::new(1_000),
             duration: None,
             default_host: None,
+            headers: http::HeaderMap::new(),
             compares_policies: true,
             warm_up: 0,
             repeats_visits: false,

@@ -275,6 +275,16 @@ impl Client {
         Self { pool: Some(Arc::new(pool)), ..self }
     }
 
+    /// Connects to `host` in place of its own, at the same port. `Host` and the expected
+    /// certificate stay the same.
+    pub fn with_server(self, host: &str) -> Result<Self, ClientError> {
+        let scheme = if self.is_https() { "https" } else { "http" };
+        let address = self.base.address();
+        let port = address.rsplit(':').next().unwrap_or_default();
+        let base = parse_base(&format!("{scheme}://{host}:{port}"))?;
+        Ok(Self { host: Some(self.host().to_owned()), base, ..self })
+    }
+
     /// Sets the `Host` of the requests.
     #[must_use]
     pub fn with_host(self, host: &str) -> Self {

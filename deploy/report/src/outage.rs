@@ -69,7 +69,7 @@ impl EdgeApi for Client {
 }
 
 /// Options of an outage report.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Options {
     /// The site of all URLs. Default: the site of each URL's host.
     pub site: Option<String>,
@@ -77,6 +77,8 @@ pub struct Options {
     pub urls: Option<UrlList>,
     /// Request headers, each as `Name: value`.
     pub headers: Vec<String>,
+    /// `urls` are from a recorded visit, which has the assets of its pages, but no cookies.
+    pub is_visit: bool,
     /// The length of the outage in seconds. A URL survives if it is still served at the end.
     pub after_seconds: u64,
     /// The options with which a command reaches these edges, quoted and each after a space.
@@ -92,7 +94,7 @@ pub struct Options {
 }
 
 /// URLs with their weights.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct UrlList {
     /// The URLs, most requested first.
     pub urls: Vec<WeightedUrl>,
@@ -188,7 +190,7 @@ pub struct PageRow {
     pub is_unknown: bool,
     /// The regions in which it does not survive.
     pub regions: BTreeSet<String>,
-    /// Why not, in one of those regions.
+    /// Why not. If the regions differ, it has a sentence for each.
     pub summary: Option<String>,
 }
 

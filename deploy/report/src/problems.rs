@@ -468,6 +468,11 @@ impl ClusterProblem {
         if impact.requests == 0 {
             return;
         }
+        // Edges report errors for longer than these figures reach back.
+        if self.problem.code == "server_errors" && !impact.has_losses() {
+            self.title = self.title.replace(" get 5xx errors", " got 5xx errors a moment ago");
+            self.severity = "warning";
+        }
         let figures = impact.format_shares();
         let total = responses.len();
         let figures = match count {
@@ -479,5 +484,31 @@ impl ClusterProblem {
             self.affected.kind == "origin" || self.problem.code == "server_errors";
         self.effect = if replaces_effect { figures } else { format!("{} {figures}", self.effect) };
         self.impact = Some(impact);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_control_wire::series::{EdgeSeries, ResponseKind, SeriesStep};
+
+    use super::*;
+
+    #[test]
+    fn errors_that_have_ended_are_in_the_past() {
+        let problems = vec![Problem::detected("fra-1", "server_errors", "")];
+        let check = Check { problems, ..Check::default() };
+        for (kind, title, severity) in [
+            (ResponseKind::Error, "get 5xx errors", "critical"),
+            (ResponseKind::Hit, "got 5xx errors a moment ago", "warning"),
+        ] {
+            let steps =
+                vec![SeriesStep { at: 95, results: [(kind, 9)].into(), ..SeriesStep::default() }];
+            let series = Ok(EdgeSeries { until: 100, steps, ..EdgeSeries::default() });
+            let response =
+                EdgeResponse { edge: "fra-1".to_owned(), region: "fra".to_owned(), series };
+            let mut problem = check.rank_problems(|_| Onset { since: 0, is_exact: true }).remove(0);
+            problem.add_impact(&[response], &check.visitors);
+            assert!(problem.title.ends_with(title) && problem.severity == severity, "{problem:?}");
+        }
     }
 }

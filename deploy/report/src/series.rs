@@ -107,7 +107,7 @@ impl SeriesPoint {
 #[derive(Debug)]
 pub(crate) struct EdgeResponse {
     pub(crate) edge: String,
-    region: String,
+    pub(crate) region: String,
     pub(crate) series: Result<EdgeSeries, String>,
 }
 

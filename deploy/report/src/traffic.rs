@@ -18,7 +18,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use meridian_control_wire::traffic::{
-    Cause, Detail, EdgeTraffic, Minute, TopList, TopRow, UnstablePage,
+    Cause, Detail, EdgeTraffic, Minute, TopList, TopRow, Totals, UnstablePage,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -52,6 +52,10 @@ pub struct Report {
     pub errors: u64,
     /// `hits` as a fraction of `requests`; 0 without requests.
     pub hit_ratio: f64,
+    /// Requests to origins, with seeds, guest checks, refreshes and retries.
+    pub origin_requests: u64,
+    /// The fraction by which they are fewer than `requests`; 0 if they are not.
+    pub spared: f64,
     /// Why the other requests were not hits, largest first.
     pub causes: Vec<CauseRow>,
     /// An origin of the site is failing. Advice that edits the site must wait: it can empty the cache.
@@ -125,6 +129,7 @@ pub fn merge(edges: Vec<(String, Result<EdgeTraffic, String>)>, site: Option<&st
     let responses = Vec::from_iter(responses.into_iter().map(|(_, traffic)| traffic));
     let all = sum::add_edges(&responses);
     let causes = list_causes(&all, site.is_some());
+    let Totals { requests, origin_requests, .. } = all.totals;
     Report {
         site: site.map(str::to_owned),
         sites: all.sites,
@@ -136,6 +141,8 @@ pub fn merge(edges: Vec<(String, Result<EdgeTraffic, String>)>, site: Option<&st
         local: all.totals.local,
         errors: all.totals.errors,
         hit_ratio: compute_share(all.totals.hits, all.totals.requests),
+        origin_requests,
+        spared: compute_share(requests.saturating_sub(origin_requests), requests),
         causes,
         is_origin_down: responses.iter().any(|edge| edge.is_origin_down),
         unstable: all.unstable,

@@ -7,6 +7,8 @@ use clap::{Args, ValueEnum};
 use meridian_config::preset::Preset;
 use meridian_config::units::HumanDuration;
 
+use crate::cli::visit::VisitArgs;
+
 /// `meridian demo`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -19,6 +21,7 @@ report was written, whatever it shows.
 Examples:
   meridian demo outage
   meridian demo outage https://shop.example      which pages of your site survive
+  meridian demo outage http://127.0.0.1:8000 --visit visit.har
   meridian demo flapping https://shop.example    also slow-origin
   meridian demo outage --dir .meridian           use a running cluster
   meridian demo herd --broken                    run without the protection
@@ -48,6 +51,8 @@ pub(crate) struct DemoArgs {
     pub(crate) report: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) own: Box<OwnSiteArgs>,
+    #[command(flatten)]
+    pub(crate) visit: VisitArgs,
 }
 
 /// The demos with a URL.
@@ -78,13 +83,13 @@ pub(crate) struct OwnSiteArgs {
     #[arg(long, value_name = "N", default_value = "5")]
     pub(crate) rate: NonZeroU32,
     /// Max number of pages; their styles, scripts and images do not count
-    #[arg(long, value_name = "N", default_value = "50")]
+    #[arg(long, value_name = "N", default_value = "50", conflicts_with = "visits")]
     pub(crate) max_pages: NonZeroU32,
     /// Max duration of the crawl, and of the later requests to the site, at most 30d
     #[arg(long, value_name = "TIME", default_value = "5m")]
     pub(crate) max_time: HumanDuration,
     /// Ignore Disallow and Crawl-delay in robots.txt, as for a staging site
-    #[arg(long)]
+    #[arg(long, conflicts_with = "visits")]
     pub(crate) ignore_robots: bool,
 }
 

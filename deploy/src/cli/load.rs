@@ -17,6 +17,7 @@ use meridian_load::sizes::SizeDistribution;
 use meridian_load::ttls::TtlDistribution;
 
 use crate::cli::target::TargetArgs;
+use crate::cli::visit::VisitArgs;
 
 /// `meridian load`.
 #[derive(Debug, Args)]
@@ -35,9 +36,10 @@ sent. --details compares it with the Cache-Status headers and a simulation of th
 
 With --visitors, each visitor starts at /, loads 5 pages with their styles, scripts and images, and
 keeps its own cookies and browser cache. Visitors come through the front door. With --duration or
---requests, a new visitor replaces each one who leaves.
+--requests, a new visitor replaces each one who leaves. These visitors run no scripts. With --visit,
+they repeat the requests that a browser has recorded instead.
 
-Without --visitors, --trace, --objects, --paths or --sitemap, the command requests all files that a
+Without --visitors, --visit, --trace, --objects, --paths or --sitemap, the command requests all files that a
 Meridian origin lists. In front of another server it requests the URLs that the edges have cached, or
 else the pages of the site's sitemap. If it finds none, it sends visitors.
 
@@ -47,6 +49,7 @@ measured from the scheduled time (open loop), which shows what users would exper
 
 Examples:
   meridian load --visitors 20
+  meridian load --visit visit.har --visitors 50 --header 'Cookie: consent=yes'
   meridian load --visitors 50 --duration 30s --min-hits 90% --max-errors 0% --max-p99 200ms
   meridian load --rate 5000 --duration 30s --warm-up 20000 --report load.html
 
@@ -78,17 +81,19 @@ pub(crate) struct LoadRunArgs {
     #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = parse_visitors)]
     #[arg(conflicts_with_all = ["trace", "objects", "paths", "sitemap", "connections"])]
     pub(crate) visitors: Option<NonZeroU32>,
+    #[command(flatten)]
+    pub(crate) visit: VisitArgs,
     /// Replay this trace or access log; `meridian load plan --help` lists the formats
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["objects", "paths", "alpha", "sizes"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["objects", "paths", "alpha", "sizes", "visits"])]
     pub(crate) trace: Option<PathBuf>,
     /// Request the numbered objects /o/1 to /o/N, with Zipf-distributed popularity
-    #[arg(long, value_name = "N", conflicts_with = "paths", allow_negative_numbers = true)]
+    #[arg(long, value_name = "N", conflicts_with_all = ["paths", "visits"], allow_negative_numbers = true)]
     pub(crate) objects: Option<NonZeroU64>,
     /// Request the paths in this list, table or sitemap, the most popular first
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", conflicts_with = "visits")]
     pub(crate) paths: Option<PathBuf>,
     /// Request the pages of this sitemap, whose order is taken as their popularity
-    #[arg(long, value_name = "URL|FILE", conflicts_with_all = ["trace", "objects", "paths"])]
+    #[arg(long, value_name = "URL|FILE", conflicts_with_all = ["trace", "objects", "paths", "visits"])]
     pub(crate) sitemap: Option<String>,
     /// Skew of the popularity: 0 for equal, 0.6 to 1.2 for typical web traffic [default: 0.9]
     #[arg(long, value_name = "A", allow_negative_numbers = true)]

@@ -7,34 +7,36 @@ use meridian_config::units::HumanDuration;
 
 use crate::cli::load::parse_percentage;
 use crate::cli::traffic::TrafficSource;
+use crate::cli::visit::VisitArgs;
 
 /// `meridian outage`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 By default, each edge checks its most requested URLs. Edges only read their caches, and send nothing
-to the origin. The command needs a token with the scope operate.
+to the origin. Without --visit and --header, any cached variant of a URL counts. The command needs a
+token with the scope operate.
 
 Examples:
   meridian outage
   meridian outage --min-pages 95%
+  meridian outage --visit visit.har
   meridian outage shop --sitemap sitemap.xml
   meridian outage --url / /pricing --after 1h --min 100%")]
 pub(crate) struct OutageArgs {
     /// Check the pages in this sitemap or list of URLs
-    #[arg(long, value_name = "FILE|URL", group = "list")]
+    #[arg(long, value_name = "FILE|URL", group = "list", conflicts_with = "visits")]
     pub(crate) sitemap: Option<String>,
     /// PEM file with the CAs to trust for an https:// sitemap [default: the system's CAs]
-    #[arg(long, value_name = "FILE", requires = "sitemap", conflicts_with_all = ["trace", "urls"])]
+    #[arg(long, value_name = "FILE", requires = "sitemap", conflicts_with_all = ["trace", "urls", "visits"])]
     pub(crate) ca: Option<PathBuf>,
     /// Check the requests in this trace or access log, or - for standard input
-    #[arg(long, value_name = "FILE", group = "list")]
+    #[arg(long, value_name = "FILE", group = "list", conflicts_with = "visits")]
     pub(crate) trace: Option<PathBuf>,
     /// Check these URLs or paths
-    #[arg(long = "url", value_name = "URL", num_args = 1.., group = "list")]
+    #[arg(long = "url", value_name = "URL", num_args = 1.., group = "list", conflicts_with = "visits")]
     pub(crate) urls: Vec<String>,
-    /// A request header, such as `Accept-Language: de`; repeatable [default: any cached variant]
-    #[arg(long = "header", value_name = "HEADER", value_parser = parse_header)]
-    pub(crate) headers: Vec<String>,
+    #[command(flatten)]
+    pub(crate) visit: VisitArgs,
     /// Report what fails when the outage has lasted this long [default: at its start]
     #[arg(long, value_name = "TIME")]
     pub(crate) after: Option<HumanDuration>,
@@ -52,8 +54,4 @@ pub(crate) struct OutageArgs {
     pub(crate) report: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) source: TrafficSource,
-}
-
-pub(super) fn parse_header(text: &str) -> Result<String, &'static str> {
-    if text.contains(':') { Ok(text.to_owned()) } else { Err("must be \"Name: value\"") }
 }

@@ -9,14 +9,15 @@ use meridian_config::units::{HumanDuration, Region};
 use meridian_control_wire::seed::{MAX_OUTAGE_SECONDS, RATES};
 
 use crate::cli::target::{SingleEdgeArgs, TargetArgs};
+use crate::cli::visit::VisitArgs;
 
 /// `meridian seed`.
 #[derive(Debug, Args)]
 #[command(group(
     ArgGroup::new("what").multiple(true).required(true)
-        .args(["urls", "manifest", "sitemap", "prefix", "crawl", "push", "show", "cancel", "list"])
+        .args(["urls", "manifest", "sitemap", "prefix", "crawl", "visits", "push", "show", "cancel", "list"])
 ))]
-#[command(group(ArgGroup::new("download").multiple(true).args(["sitemap", "crawl"])))]
+#[command(group(ArgGroup::new("download").multiple(true).args(["sitemap", "crawl", "visits"])))]
 #[command(after_help = "\
 Each edge fetches the URLs in every encoding that clients accept, through its shield if it has one,
 and hashes the cached bodies. The command waits until all edges have them, and exits with 1 if any
@@ -24,6 +25,9 @@ are missing. Responses that are already cached and fresh are fetched again only 
 
 --for-outage keeps what a visitor without cookies gets, whatever its headers say, and serves it only
 while the origin fails. Repeat it to replace the copies.
+
+If responses vary by language, browser or cookie, name your visitors with --visit or --header. A seed
+is stored, so it takes no credentials, apart from the site's harmless and keyed cookies.
 
 A URL is a path on the default site, or `http://host/path`. A manifest has one URL per line,
 optionally followed by the SHA-256 and the size of its body. The output of sha256sum and a CSV file
@@ -35,6 +39,7 @@ Examples:
   meridian seed / /styles.css
   meridian seed --crawl
   meridian seed --crawl --for-outage 7d --rate 5
+  meridian seed --visit visit.har --header 'Cookie: currency=eur'
   meridian seed /prices --refresh --edge 127.0.0.1:9081
   meridian seed --crawl https://shop.example/ --max-pages 1000
   meridian seed --prefix /img/ --region fra --pin 2h
@@ -59,7 +64,9 @@ pub(crate) struct SeedArgs {
     /// Max pages that --crawl requests of each host; their assets do not count
     #[arg(long, value_name = "N", default_value = "200", requires = "crawl")]
     pub(crate) max_pages: NonZeroU32,
-    /// PEM file with the CAs to trust for an https:// sitemap or crawl [default: the system's CAs]
+    #[command(flatten)]
+    pub(crate) visit: VisitArgs,
+    /// PEM file with the CAs to trust for an https:// sitemap, crawl or visit [default: the system's CAs]
     #[arg(long, value_name = "FILE", requires = "download")]
     pub(crate) ca: Option<PathBuf>,
     /// Fetch all paths with this prefix that the local CDN's origin lists
@@ -69,7 +76,7 @@ pub(crate) struct SeedArgs {
     /// Relative paths become URLs; index.html gets the URL of its directory
     #[arg(long, value_name = "DIR",
         conflicts_with_all = ["urls", "manifest", "sitemap", "prefix", "crawl", "idempotency_key", "no_wait",
-            "for_outage", "refresh", "rate"])]
+            "for_outage", "refresh", "rate", "visits", "headers"])]
     pub(crate) push: Option<PathBuf>,
     /// TTL of the files uploaded with --push
     #[arg(long, value_name = "TIME", default_value = "1d", requires = "push")]
@@ -111,7 +118,7 @@ pub(crate) struct SeedArgs {
 }
 
 /// Arguments that only apply to new seeds.
-const NEW_SEED_ARGS: [&str; 12] = [
+const NEW_SEED_ARGS: [&str; 14] = [
     "urls",
     "manifest",
     "sitemap",
@@ -124,6 +131,8 @@ const NEW_SEED_ARGS: [&str; 12] = [
     "for_outage",
     "refresh",
     "rate",
+    "visits",
+    "headers",
 ];
 
 fn parse_outage_time(text: &str) -> Result<HumanDuration, String> {

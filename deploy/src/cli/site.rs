@@ -135,10 +135,12 @@ pub(crate) struct SiteTryArgs {
 /// `meridian site test`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Each test gets a new edge inside this process. The exit status is 1 if a test fails.
+Each test gets a new edge inside this process. With --live, the steps go to the edges of a running
+cluster instead. The exit status is 1 if a test fails.
 
 Examples:
   meridian site test tests.toml --site site.toml --junit report.xml
+  meridian site test release.toml --live
   meridian site test --preset wordpress --origin http://127.0.0.1:8000
   meridian site test --preset wordpress --print >tests.toml")]
 pub(crate) struct SiteTestArgs {
@@ -163,9 +165,17 @@ pub(crate) struct SiteTestArgs {
     /// Print the tests of --preset instead of running them
     #[arg(long, requires = "preset", conflicts_with_all = ["tests", "site", "origin", "host", "junit", "json"])]
     pub(crate) print: bool,
-    /// Print the result as JSON
-    #[arg(long)]
-    pub(crate) json: bool,
+    /// Test the running cluster; a step can then have a `region`
+    #[arg(long, conflicts_with_all = ["site", "origin", "preset"])]
+    pub(crate) live: bool,
+    /// Allow purges in a cluster that `meridian up` does not run, or while the origin is down
+    #[arg(long, requires = "live")]
+    pub(crate) force: bool,
+    /// PEM file with the CAs to trust for https:// URLs [default: the system's CAs]
+    #[arg(long, value_name = "FILE", requires = "live")]
+    pub(crate) ca: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) target: TargetArgs,
 }
 
 /// `meridian site add`.

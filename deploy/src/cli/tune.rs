@@ -26,6 +26,10 @@ pub(crate) struct TuneArgs {
     /// The site file to write; it must not exist
     #[arg(long, value_name = "FILE", default_value = "site.toml")]
     pub(crate) out: PathBuf,
+    /// Also write the visit to this HAR file, without cookies, tokens and bodies, for `--visit` of
+    /// other commands; it must not exist
+    #[arg(long, value_name = "FILE")]
+    pub(crate) save_visit: Option<PathBuf>,
     /// How old a cached page or asset may be, from 1s to 365d
     #[arg(long, value_name = "TIME", default_value = "5m")]
     pub(crate) ttl: HumanDuration,

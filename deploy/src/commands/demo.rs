@@ -54,6 +54,11 @@ const WORKERS: usize = 2;
 
 /// Runs a demo, or lists them.
 pub(crate) fn demo(args: &DemoArgs) -> Result<(), CommandError> {
+    if args.own.url.is_none() && !(args.visit.visits.is_empty() && args.visit.headers.is_empty()) {
+        return Err(CommandError::Usage(
+            "--visit and --header need the URL of your site".to_owned(),
+        ));
+    }
     let Some(name) = args.name else { return write_text(&format_list()) };
     meridian_control_node::open_files::raise_limit(); // each client needs a connection
     if let Some(url) = &args.own.url {

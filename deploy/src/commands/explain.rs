@@ -7,6 +7,7 @@ use meridian_control_wire::explain::{
     MatchingRule, RejectedTag, StoredVariant,
 };
 use meridian_control_wire::outage::Verdict;
+use meridian_edge_base::message::header_line::parse_headers;
 use meridian_report::edges::split_responses;
 use meridian_report::explain::wording::{
     describe_next, describe_purges, describe_selectors, describe_uncached, name_outcome,
@@ -29,6 +30,8 @@ use crate::target::single_edge::SingleEdge;
 /// Queries the edges and prints their responses.
 pub(crate) fn explain(args: &ExplainArgs) -> Result<(), CommandError> {
     let url = url_input::parse_url(&args.url).map_err(CommandError::Usage)?;
+    parse_headers(&args.headers)
+        .map_err(|rule| CommandError::Usage(format!("--header: {rule}")))?;
     if url_input::is_prefix(&args.url) {
         print_notice("explain shows one URL: * is not a wildcard here");
     }
@@ -132,7 +135,9 @@ pub(crate) fn format_explanation(explanation: &Explanation) -> String {
         format!("{}  {}", explanation.edge, explanation.url),
         format!("  next    {}: {}", name_outcome(&explanation.next), describe_next(explanation)),
     ];
-    lines.extend(format_credentials(&explanation.next.credentials));
+    if explanation.next.fwd.is_some() || explanation.next.refreshes {
+        lines.extend(format_credentials(&explanation.next.credentials));
+    }
     lines.push(format!("  site    {}", explanation.site));
     lines.push(format!("  key     {}", show_separators(&explanation.key)));
     let to =
@@ -168,7 +173,7 @@ pub(crate) fn format_explanation(explanation: &Explanation) -> String {
         lines.extend(details.map(|detail| format!("          {detail}")));
     }
     lines.extend(explanation.not_stored.as_ref().map(|uncached| {
-        let description = describe_uncached(&uncached.reason, &explanation.rules);
+        let description = describe_uncached(explanation).unwrap_or_default();
         format!("  last    a response {} s ago was not cached: {description}", uncached.seconds_ago)
     }));
     lines.extend(explanation.disk.as_ref().map(|disk| format!("  disk    {}", format_disk(disk))));

@@ -6,6 +6,7 @@ mod steering;
 
 use std::fs::Metadata;
 use std::io;
+use std::mem::take;
 use std::num::{NonZeroU32, NonZeroUsize};
 use std::path::Path;
 use std::process;
@@ -36,6 +37,7 @@ use meridian_load::run::run;
 use meridian_load::thresholds::Thresholds;
 use meridian_load::timeline::Step;
 use meridian_report::client::{Client, load_cluster_ca};
+use meridian_report::url_input::check_host;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::task::JoinSet;
@@ -53,6 +55,7 @@ use crate::output::{
     Format, print_notice, warn_of_debug_build, write_file, write_result, write_text,
 };
 use crate::target::{EdgeAddress, Target};
+use crate::visit::Visitors;
 
 /// Runs the command.
 pub(crate) fn run_load(args: LoadArgs) -> Result<(), CommandError> {
@@ -208,7 +211,12 @@ async fn build_options(
     args: &LoadRunArgs,
     tasks: &mut JoinSet<()>,
 ) -> Result<Options, CommandError> {
+    let mut visitors = Visitors::read(&args.visit)?;
+    visitors.check_sendable()?;
     let external = &args.foreign;
+    let host = external.host.as_deref();
+    host.map_or(Ok(()), check_host)
+        .map_err(|rule| CommandError::Usage(format!("--host: {rule}")))?;
     let is_third_party = !external.target.is_empty();
     let mut site_host = None;
     let mut other_regions = Vec::new();
@@ -245,8 +253,11 @@ async fn build_options(
         (regions, origins.into_iter().map(OriginStatsUrl::for_origin).collect(), listing, admins)
     };
     let shares = args.regions.as_deref().map(parse_region_shares).transpose();
-    let (workload, host) =
-        build_workload(args, listing.as_ref(), &admins, &regions, site_host.as_deref()).await?;
+    let (workload, host) = if visitors.visits.is_empty() {
+        build_workload(args, listing.as_ref(), &admins, &regions, site_host.as_deref()).await?
+    } else {
+        build_replay(args, &mut visitors, &admins, &regions, site_host.as_deref()).await?
+    };
     let entrance = match (&cluster, &workload) {
         (Some(target), Workload::Visitors { .. }) => find_entrance(target, &regions, tasks).await?,
         _ => Entrance::Edges,
@@ -263,6 +274,7 @@ async fn build_options(
         caches: cache_model(external),
         host: external.host.clone().or(host),
         default_host: site_host,
+        headers: visitors.headers,
         mix: build_mix(&args.mix),
         requests: args.requests,
         duration: args.duration.map(HumanDuration::get),
@@ -402,6 +414,36 @@ async fn mark_members(target: &Target, regions: &mut [RegionTarget]) {
     }
 }
 
+fn refuse_list_options(args: &LoadRunArgs, given: &str) -> Result<(), CommandError> {
+    let refuse = |flag| Err(CommandError::Usage(format!("{flag} cannot be used with {given}")));
+    args.find_list_option().map_or(Ok(()), refuse)
+}
+
+fn count_default_visitors(args: &LoadRunArgs, regions: &[RegionTarget]) -> NonZeroU32 {
+    let regions = u32::try_from(regions.len()).ok().and_then(NonZeroU32::new);
+    args.connections.saturating_mul(regions.unwrap_or(NonZeroU32::MIN))
+}
+
+/// Like [`build_workload`], for recorded visits.
+async fn build_replay(
+    args: &LoadRunArgs,
+    visitors: &mut Visitors,
+    admins: &[Client],
+    regions: &[RegionTarget],
+    site_host: Option<&str>,
+) -> Result<(Workload, Option<String>), CommandError> {
+    refuse_list_options(args, "--visit")?;
+    let host = visitors.find_listed_site(admins).await?.map(|site| site.authority().to_owned());
+    if let Some(edge) = regions.iter().flat_map(|region| &region.edges).next() {
+        let url = edge.url.to_string();
+        let (scheme, address) = url.split_once("://").unwrap_or_default();
+        let named = args.foreign.host.as_deref().or(host.as_deref()).or(site_host);
+        visitors.move_to_site(&format!("{scheme}://{}", named.unwrap_or(address)));
+    }
+    let count = args.visitors.unwrap_or_else(|| count_default_visitors(args, regions));
+    Ok((Workload::Visitors { count, visits: take(&mut visitors.visits) }, host))
+}
+
 /// Builds the workload. Also returns the `Host` to send, if the source of the paths names one.
 async fn build_workload(
     args: &LoadRunArgs,
@@ -411,10 +453,8 @@ async fn build_workload(
     site_host: Option<&str>,
 ) -> Result<(Workload, Option<String>), CommandError> {
     if let Some(count) = args.visitors {
-        if let Some(flag) = args.find_list_option() {
-            return Err(CommandError::Usage(format!("{flag} cannot be used with --visitors")));
-        }
-        return Ok((Workload::Visitors { count }, None));
+        refuse_list_options(args, "--visitors")?;
+        return Ok((Workload::Visitors { count, visits: Vec::new() }, None));
     }
     if let Some(file) = &args.trace {
         let is_pipe = |found: Metadata| !found.is_file() && !found.is_dir();
@@ -437,12 +477,11 @@ async fn build_workload(
             let Some(found) =
                 discover_paths(args, admins, &edge.url.to_string(), site_host).await?
             else {
-                let regions = u32::try_from(regions.len()).ok().and_then(NonZeroU32::new);
-                let count = args.connections.saturating_mul(regions.unwrap_or(NonZeroU32::MIN));
+                let count = count_default_visitors(args, regions);
                 print_notice(&format!(
                     "found no cached URLs and no sitemap: browsing with --visitors {count}"
                 ));
-                return Ok((Workload::Visitors { count }, None));
+                return Ok((Workload::Visitors { count, visits: Vec::new() }, None));
             };
             with_host(found)
         }

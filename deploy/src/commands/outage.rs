@@ -1,6 +1,6 @@
 //! `meridian outage`: what each region would serve if the origin failed now.
 //!
-//! - [`urls`] reads the user's URLs · [`stages`] the times into an outage
+//! - [`urls`] reads the user's URLs · [`visit`] checks recorded requests · [`stages`] the times into an outage
 //! - [`forecast`] the report at each of them · [`text`] and [`page`] format it
 //!
 //! # Invariants
@@ -11,11 +11,12 @@ mod page;
 pub(crate) mod stages;
 mod text;
 mod urls;
+mod visit;
 
 use meridian_control_wire::{EdgeView, Edges};
 use meridian_report::outage::report::summarize_findings;
 use meridian_report::outage::survey::survey_edges;
-use meridian_report::outage::{Options, RegionRow, Report};
+use meridian_report::outage::{Options, RegionRow, Report, UrlList};
 use tokio::time::timeout;
 
 use crate::cli::outage::OutageArgs;
@@ -32,17 +33,19 @@ use crate::error::CommandError;
 use crate::numbers::{format_count, format_percent};
 use crate::output::{Format, print_notice, write_file, write_result};
 use crate::target::Target;
+use crate::visit::Visitors;
 
 /// Runtime threads. Several, because parsing the responses of the edges takes most of the time.
 const THREADS: usize = 4;
 
 /// Prints the report, and checks `--min` and `--min-pages`.
 pub(crate) fn run_outage(args: &OutageArgs) -> Result<(), CommandError> {
+    let visitors = Visitors::read(&args.visit)?;
     let runtime = runtime(THREADS)?;
     let source = &args.source;
     let deployment =
         runtime.block_on(find_deployment(&source.single, &source.target, Search::Machine))?;
-    let (report, forecast) = runtime.block_on(fetch_report(args, &deployment))?;
+    let (report, forecast) = runtime.block_on(fetch_report(args, visitors, &deployment))?;
     if report.edges == 0 {
         return Err(no_response_error(&report.unreachable));
     }
@@ -75,6 +78,7 @@ pub(crate) fn run_outage(args: &OutageArgs) -> Result<(), CommandError> {
 
 async fn fetch_report(
     args: &OutageArgs,
+    visitors: Visitors,
     deployment: &Deployment,
 ) -> Result<(Report, Forecast), CommandError> {
     let source = &args.source;
@@ -82,10 +86,12 @@ async fn fetch_report(
         Some(target) if deployment.edges.len() > 1 => fetch_registry(target).await,
         _ => Vec::new(),
     };
+    let is_visit = !visitors.visits.is_empty();
     let mut options = Options {
         site: source.site.as_ref().map(ToString::to_string),
-        urls: urls::read_urls(args).await?,
-        headers: args.headers.clone(),
+        urls: urls::read_urls(args).await?.or(is_visit.then(UrlList::default)),
+        headers: args.visit.headers.clone(),
+        is_visit,
         after_seconds: args.after.map_or(0, |after| after.get().as_secs()),
         flags: format_flags(deployment.target.as_ref(), source),
         sitemap: args.sitemap.clone(),
@@ -93,7 +99,11 @@ async fn fetch_report(
         omits_pages: !source.target.json,
         registry,
     };
-    let findings = survey_edges(&deployment.edges, &options).await;
+    let findings = if is_visit {
+        visit::survey_visits(deployment, visitors, &options).await?
+    } else {
+        survey_edges(&deployment.edges, &options).await
+    };
     let report = summarize_findings(&findings, &options);
     let is_shown = args.report.is_some() || args.after.is_none() && !source.target.json;
     if !is_shown || report.share.is_none() {

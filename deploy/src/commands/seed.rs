@@ -5,6 +5,7 @@
 //!   `--for-outage`, would serve them in an outage.
 
 pub(crate) mod crawl;
+mod headers;
 pub(crate) mod orders;
 mod popular;
 mod push;
@@ -15,12 +16,14 @@ mod target;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use http::header::COOKIE;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_control_wire::outage::OutageQuery;
 use meridian_control_wire::seed::{
     SeedFailure, SeedOrder, SeedProgress, SeedState, SeedUrl, SeedView, Seeds, Timestamp,
 };
+use meridian_edge_base::message::header_line::format_headers;
 use meridian_load::catalogue::list_origin;
 use meridian_report::edges::Edge;
 use meridian_report::outage::hosts::describe_unvisited_hosts;
@@ -42,6 +45,7 @@ use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_result};
 use crate::table::Table;
 use crate::url_list;
+use crate::visit::Visitors;
 
 /// Max failures and differences in the text output.
 const MAX_LISTED: usize = 10;
@@ -82,7 +86,7 @@ pub(crate) fn seed(args: &SeedArgs) -> Result<(), CommandError> {
                     &Vec::from_iter(order.urls.iter().map(|it| &*it.url)),
                 )
                 .await;
-                urls.extend(order.urls.iter().filter(|_| args.for_outage.is_some()).cloned());
+                urls.clone_from(&order.urls);
                 submit_orders(api, order, &key).await?
             }
         };
@@ -100,6 +104,7 @@ pub(crate) fn seed(args: &SeedArgs) -> Result<(), CommandError> {
             }
         }
         write_result(&view, format, format_seed)?;
+        warn_of_variants(&target, args, &urls).await;
         check_seed(&view)
     })
 }
@@ -143,6 +148,17 @@ async fn warn_of_unvisited_hosts(target: &SeedTarget, urls: &[&str]) {
     }
 }
 
+/// Like [`warn_of_unvisited_hosts`], this may find nothing.
+async fn warn_of_variants(target: &SeedTarget, args: &SeedArgs, urls: &[SeedUrl]) {
+    let check = async {
+        let edges = target.list_edges(&args.regions).await.ok().filter(|_| !urls.is_empty())?;
+        Some(headers::describe_variants(edges.first()?, urls).await)
+    };
+    for sentence in timeout(HOST_CHECK_TIMEOUT, check).await.ok().flatten().unwrap_or_default() {
+        print_notice(&format!("warning: {sentence}"));
+    }
+}
+
 fn merge_or_fail(views: Vec<SeedView>) -> Result<SeedView, CommandError> {
     merge_views(views).ok_or_else(|| CommandError::Usage("no URLs to seed".to_owned()))
 }
@@ -179,6 +195,8 @@ async fn run_push(
 async fn build_order(args: &SeedArgs, target: &SeedTarget) -> Result<SeedOrder, CommandError> {
     let pin_until =
         args.pin.as_deref().map(parse_pin_time).transpose().map_err(CommandError::Usage)?;
+    let mut visitors = Visitors::read(&args.visit)?;
+    headers::check_names(&visitors.headers)?;
     let (prefixes, plain): (Vec<&String>, Vec<_>) =
         args.urls.iter().partition(|url| url_input::is_prefix(url));
     let plain = plain.into_iter().map(|url| SeedUrl::new(url_input::parse_url(url)?));
@@ -199,10 +217,24 @@ async fn build_order(args: &SeedArgs, target: &SeedTarget) -> Result<SeedOrder, 
         urls.extend(list_prefix(&prefix, target).await?);
     }
     if args.crawl {
-        urls = crawl::crawl_sites(&urls, args, target).await?;
+        urls = crawl::crawl_sites(&urls, &visitors.headers, args, target).await?;
     }
-    urls.sort_by(|a, b| a.url.cmp(&b.url));
-    urls.dedup_by(|a, b| a.url == b.url);
+    let lines = format_headers(&visitors.headers);
+    let named = urls.into_iter().map(|url| url.with_headers(lines.clone()));
+    urls = named.collect::<Result<_, _>>().map_err(CommandError::Usage)?;
+    if !visitors.visits.is_empty() {
+        urls.extend(crawl::probe_visits(&mut visitors, args, target).await?);
+    }
+    urls.sort_by(|a, b| (&a.url, &a.headers).cmp(&(&b.url, &b.headers)));
+    urls.dedup_by(|a, b| a.url == b.url && a.headers == b.headers);
+    if visitors.headers.contains_key(COOKIE) {
+        headers::limit_cookies(
+            &target.list_edges(&args.regions).await?,
+            &mut urls,
+            &visitors.headers,
+        )
+        .await?;
+    }
     if urls.is_empty() {
         return Err(CommandError::Usage("no URLs to seed".to_owned()));
     }

@@ -37,7 +37,9 @@ use crate::commands::tune::compare::{Evidence, compare_visit};
 use crate::commands::tune::cookies::{ScriptCookie, find_script_cookies};
 use crate::commands::tune::estimate::Estimator;
 use crate::commands::tune::input::{Lines, ask_question, read_lines};
-use crate::commands::tune::record::{record_visit, start_guest_edge, start_visit_edge};
+use crate::commands::tune::record::{
+    format_visit, record_visit, start_guest_edge, start_visit_edge,
+};
 use crate::commands::tune::rules::{Plan, Remedy, Rule, propose_rules};
 use crate::commands::up::advice::find_address_warning;
 use crate::commands::up::web_server::WebServer;
@@ -53,12 +55,15 @@ pub(crate) fn run_tune(args: &TuneArgs) -> Result<(), CommandError> {
     if !(MIN_TTL.get()..=MAX_TTL.get()).contains(&args.ttl.get()) {
         return Err(CommandError::Usage(format!("--ttl must be from {MIN_TTL} to {MAX_TTL}")));
     }
-    check_new_file(&args.out)?;
+    check_new_file(&args.out, "--out", "toml")?;
+    if let Some(file) = &args.save_visit {
+        check_new_file(file, "--save-visit", "har")?;
+    }
     let mut lines = read_lines();
     let evidence = runtime(2)?.block_on(async {
         check_origin(&server).await?;
         let edge = start_visit_edge(&server, args.listen)?;
-        let evidence = collect_evidence(&edge, &server, &mut lines).await;
+        let evidence = collect_evidence(&edge, &server, args, &mut lines).await;
         edge.stop().await?;
         evidence
     })?;
@@ -67,7 +72,7 @@ pub(crate) fn run_tune(args: &TuneArgs) -> Result<(), CommandError> {
     let estimator = Estimator::new(&server, args.ttl, &evidence)?;
     let plan = choose_plan(&estimator, args, &mut lines)?;
     let report = report::format_report(&estimator, &plan, &args.out)?;
-    write_new_file(&args.out, &file::format_site(&server, &plan))?;
+    write_new_file(&args.out, "--out", &file::format_site(&server, &plan))?;
     write_text(&report)
 }
 
@@ -102,12 +107,17 @@ fn choose_plan<'e>(
 async fn collect_evidence(
     edge: &TestEdge,
     server: &WebServer,
+    args: &TuneArgs,
     lines: &mut Lines,
 ) -> Result<Evidence, CommandError> {
     if let Some(warning) = find_address_warning(server, edge.address).await {
         print_notice(&warning);
     }
     let visit = record_visit(edge, lines).await?;
+    if let Some(file) = args.save_visit.as_ref().filter(|_| !visit.is_empty()) {
+        write_new_file(file, "--save-visit", &format_visit(&visit, edge.address))?;
+        print_notice(&format!("Saved the visit as {}.", file.display()));
+    }
     let guest_edge = start_guest_edge(server)?;
     let evidence = compare_visit(guest_edge.address, visit).await;
     guest_edge.stop().await?;
@@ -154,30 +164,33 @@ fn confirm_pages(
     ask_question(&question, "they are not cached", lines)
 }
 
-fn describe_file_error(path: &Path, error: &io::Error) -> CommandError {
+/// `flag` is the option that names `path`.
+fn describe_file_error(path: &Path, flag: &str, error: &io::Error) -> CommandError {
     let path = path.display();
     CommandError::Failed(match error.kind() {
         io::ErrorKind::AlreadyExists => {
-            format!("{path} exists already: move it away, or name another file with --out")
+            format!("{path} exists already: move it away, or name another file with {flag}")
         }
         _ => format!("cannot write {path}: {error}"),
     })
 }
 
 /// Finds out before the visit what would keep its result from being written.
-fn check_new_file(path: &Path) -> Result<(), CommandError> {
+fn check_new_file(path: &Path, flag: &str, extension: &str) -> Result<(), CommandError> {
     if path.symlink_metadata().is_ok() {
-        return Err(describe_file_error(path, &io::ErrorKind::AlreadyExists.into()));
+        return Err(describe_file_error(path, flag, &io::ErrorKind::AlreadyExists.into()));
     }
-    if !path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml")) {
-        return Err(CommandError::Usage("--out must name a file that ends in .toml".to_owned()));
+    if !path.extension().is_some_and(|own| own.eq_ignore_ascii_case(extension)) {
+        return Err(CommandError::Usage(format!(
+            "{flag} must name a file that ends in .{extension}"
+        )));
     }
     let probe = tempfile::tempfile_in(path.with_file_name("."));
-    probe.map(drop).map_err(|error| describe_file_error(path, &error))
+    probe.map(drop).map_err(|error| describe_file_error(path, flag, &error))
 }
 
-fn write_new_file(path: &Path, text: &str) -> Result<(), CommandError> {
+fn write_new_file(path: &Path, flag: &str, text: &str) -> Result<(), CommandError> {
     let written =
         std::fs::File::create_new(path).and_then(|mut file| file.write_all(text.as_bytes()));
-    written.map_err(|error| describe_file_error(path, &error))
+    written.map_err(|error| describe_file_error(path, flag, &error))
 }

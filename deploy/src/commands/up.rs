@@ -7,7 +7,8 @@
 //!   nodes · [`disks`] the caches of the last run · [`stored_site`] the site that it has stored
 //! - Running: [`child`] one child process · [`log`] its output · [`registry`] removes edges of
 //!   earlier runs · [`report`] messages for the operator · [`advice`] hints for the application ·
-//!   [`build_hint`] and for a directory · [`scrape_targets`] for Prometheus
+//!   [`build_hint`] and for a directory · [`scrape_targets`] for Prometheus ·
+//!   [`detach`] in the background
 //! - Changes at run time: [`admin_socket`] receives requests, and [`regions`] applies them ·
 //!   [`watched_site`] watches the site file, and [`site_file`] applies it · [`function`] the module
 //!   of `--function` · [`outage`] whether a change could lose pages
@@ -24,6 +25,7 @@ pub(crate) mod admin_socket;
 pub(crate) mod advice;
 mod build_hint;
 mod child;
+mod detach;
 mod dir;
 mod disks;
 pub(crate) mod error;
@@ -106,6 +108,12 @@ const WORKERS: usize = 2;
 
 /// Runs the CDN until a signal.
 pub(crate) fn run_up(args: &UpArgs) -> Result<(), CommandError> {
+    if args.detach {
+        return detach::start_detached();
+    }
+    if args.detached {
+        detach::leave_session()?;
+    }
     let started = Instant::now();
     let mut options = Options::from_args(args)?;
     let dir = ClusterDir::open(&options.dir, options.start, &options.to_saved())?;
@@ -344,6 +352,9 @@ impl Supervisor {
             warn_if_unreachable(&options.site).await;
             if let Some(file) = &options.site_file {
                 site_file::print_warnings(&file.path, &file.loaded);
+            }
+            if options.is_detached {
+                detach::release_caller(&dir.own_log_file())?;
             }
             self.event_loop(listener, &mut topology, &mut signals).await
         };

@@ -16,6 +16,7 @@ pub mod destination;
 pub mod digest;
 pub mod header_edits;
 pub mod header_kinds;
+pub mod header_line;
 pub mod header_value_cache;
 pub mod host;
 pub mod links;

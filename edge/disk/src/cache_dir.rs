@@ -87,7 +87,6 @@ struct Inner {
     identity: DirIdentity,
     checksums: Checksums,
     is_same_boot: bool,
-    aside: Option<PathBuf>,
     lock_state: Mutex<LockState>,
 }
 
@@ -130,13 +129,17 @@ impl CacheDir {
         let path = options.dir.clone();
         create_dir(&path).map_err(io_error("make the folder", &path))?;
         let lock = lock_dir(&path)?;
-        let (existing, aside) = match DirIdentity::load(&*files, &path)? {
-            IdentityLookup::Empty => (None, None),
-            IdentityLookup::Valid(identity) if identity.owner == owner => (Some(identity), None),
+        let existing = match DirIdentity::load(&*files, &path)? {
+            IdentityLookup::Empty => None,
+            IdentityLookup::Valid(identity) if identity.owner == owner => Some(identity),
             IdentityLookup::Valid(other) => {
-                (None, Some(move_aside(&*files, &path, &format!("it belongs to {}", other.owner))?))
+                move_aside(&*files, &path, &format!("it belongs to {}", other.owner))?;
+                None
             }
-            IdentityLookup::Unusable(why) => (None, Some(move_aside(&*files, &path, &why)?)),
+            IdentityLookup::Unusable(why) => {
+                move_aside(&*files, &path, &why)?;
+                None
+            }
         };
         let is_same_boot = existing.as_ref().is_none_or(|existing| existing.boot_id == boot_id);
         let closed_cleanly = existing.as_ref().is_none_or(|existing| existing.closed_cleanly);
@@ -150,7 +153,7 @@ impl CacheDir {
         let checksums = Checksums::new(identity.seed);
         let lock_state =
             Mutex::new(LockState { lock: Some(lock), writers: 0, has_unsynced: false });
-        let inner = Inner { path, files, identity, checksums, is_same_boot, aside, lock_state };
+        let inner = Inner { path, files, identity, checksums, is_same_boot, lock_state };
         Ok(Self(Arc::new(inner)))
     }
 
@@ -170,8 +173,7 @@ impl CacheDir {
         let checksums = Checksums::new(identity.seed);
         let is_same_boot = identity.boot_id == boot_id;
         let lock_state = Mutex::new(LockState { lock: None, writers: 0, has_unsynced: true });
-        let inner =
-            Inner { path, files, identity, checksums, is_same_boot, aside: None, lock_state };
+        let inner = Inner { path, files, identity, checksums, is_same_boot, lock_state };
         Ok(Some(Self(Arc::new(inner))))
     }
 
@@ -188,11 +190,6 @@ impl CacheDir {
     /// How many times the directory has been opened, including this time.
     pub fn starts(&self) -> u64 {
         self.0.identity.starts
-    }
-
-    /// Where the files of another edge or a newer release were moved, if there were any.
-    pub fn aside_path(&self) -> Option<&Path> {
-        self.0.aside.as_deref()
     }
 
     /// Whether the previous process had synced all of its data when it exited.
@@ -428,7 +425,7 @@ fn is_cache_file(name: &str) -> bool {
 }
 
 /// Moves the disk cache's files to a new subdirectory, and returns its path.
-fn move_aside(files: &dyn FileSystem, dir: &Path, why: &str) -> Result<PathBuf, OpenError> {
+fn move_aside(files: &dyn FileSystem, dir: &Path, why: &str) -> Result<(), OpenError> {
     let mut names = (1..=MAX_ASIDE).map(|n| dir.join(format!("aside-{n}")));
     let Some(aside) = names.find(|path| !path.exists()) else {
         return Err(OpenError::TooManyAside(dir.to_owned()));
@@ -441,5 +438,5 @@ fn move_aside(files: &dyn FileSystem, dir: &Path, why: &str) -> Result<PathBuf, 
     }
     files.sync_dir(dir).map_err(io_error("sync", dir))?;
     warn!(why, aside = %aside.display(), "moved the previous contents of the disk cache folder aside");
-    Ok(aside)
+    Ok(())
 }

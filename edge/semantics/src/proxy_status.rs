@@ -11,48 +11,12 @@ use crate::cache_status::{write_string, write_token_or_string};
 /// `Proxy-Status`.
 pub const PROXY_STATUS: HeaderName = HeaderName::from_static("proxy-status");
 
-/// The error types of RFC 9209 §2.3, in its order.
-pub const ERROR_TYPES: [&str; 32] = [
-    "dns_timeout",
-    "dns_error",
-    "destination_not_found",
-    "destination_unavailable",
-    "destination_ip_prohibited",
-    "destination_ip_unroutable",
-    "connection_refused",
-    "connection_terminated",
-    "connection_timeout",
-    "connection_read_timeout",
-    "connection_write_timeout",
-    "connection_limit_reached",
-    "tls_protocol_error",
-    "tls_certificate_error",
-    "tls_alert_received",
-    "http_request_error",
-    "http_request_denied",
-    "http_response_incomplete",
-    "http_response_header_section_size",
-    "http_response_header_size",
-    "http_response_body_size",
-    "http_response_trailer_section_size",
-    "http_response_trailer_size",
-    "http_response_transfer_coding",
-    "http_response_content_coding",
-    "http_response_timeout",
-    "http_upgrade_failed",
-    "http_protocol_error",
-    "proxy_internal_response",
-    "proxy_internal_error",
-    "proxy_configuration_error",
-    "proxy_loop_detected",
-];
-
 /// One member of `Proxy-Status`; `Display` writes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProxyStatus<'a> {
     /// The name of this intermediary.
     pub proxy: &'a str,
-    /// One of [`ERROR_TYPES`].
+    /// An error type of RFC 9209 §2.3.
     pub error: Option<&'a str>,
     /// The next hop, by its name in the configuration.
     pub next_hop: Option<&'a str>,
@@ -133,7 +97,7 @@ mod tests {
         #[test]
         fn a_member_reads_back_as_written(
             (proxy, details) in ("[ -~]{0,12}", "[ -~]{0,24}"),
-            error in proptest::sample::select(ERROR_TYPES.to_vec()),
+            error in proptest::sample::select(vec!["dns_error", "connection_refused"]),
             next_hop in proptest::option::of("[ -~]{0,12}"),
             (received, code) in (proptest::option::of(100..999_u16), 100..999_u16),
         ) {

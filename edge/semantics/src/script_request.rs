@@ -4,7 +4,7 @@
 //! # Invariants
 //! - The cache key is the same as for a navigation, so both share everything that has a stated TTL.
 
-use http::header::ACCEPT;
+use http::header::{ACCEPT, ORIGIN, RANGE, USER_AGENT};
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 /// The headers that [`is_from_script`] reads.
@@ -18,6 +18,20 @@ const REQUESTED_WITH: HeaderName = HeaderName::from_static("x-requested-with");
 /// A response with this name in `Vary` is not for requests that [ask for data](asks_for_data). No
 /// request has such a header.
 pub const DATA_REQUEST: &str = "meridian-data-request";
+
+/// With these, routers request a part or the data of a page: Next.js, Inertia, Turbo, htmx and Unpoly.
+const ROUTER_HEADERS: [&str; 7] =
+    ["rsc", "next-router-", "next-url", "x-inertia", "turbo-frame", "hx-", "x-up-"];
+
+/// Whether origins commonly choose a response by this header of a browser.
+pub fn selects_response(name: &HeaderName) -> bool {
+    let mut starts = ["accept", "sec-fetch-", "sec-purpose"].iter().chain(&ROUTER_HEADERS);
+    // The page's URL and the answer to a prompt may have a secret.
+    let is_free_text = matches!(name.as_str(), "hx-current-url" | "hx-prompt");
+    matches!(*name, ORIGIN | RANGE | USER_AGENT)
+        || SCRIPT_HEADERS.contains(name)
+        || !is_free_text && starts.any(|start| name.as_str().starts_with(start))
+}
 
 pub fn is_from_script(request: &HeaderMap) -> bool {
     let has = |name: HeaderName, text: &str| {

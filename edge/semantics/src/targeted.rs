@@ -43,6 +43,16 @@ pub enum DirectiveSource {
     CacheControl,
 }
 
+impl DirectiveSource {
+    pub const fn name_header(self) -> &'static str {
+        match self {
+            Self::Targeted => "CDN-Cache-Control",
+            Self::Surrogate => "Surrogate-Control",
+            Self::CacheControl => "Cache-Control",
+        }
+    }
+}
+
 /// The directives that apply to this cache.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EffectiveDirectives {

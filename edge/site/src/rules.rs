@@ -42,6 +42,7 @@ use meridian_edge_base::message::cookies::find_cookies;
 use meridian_edge_base::message::header_edits::{AccessEffects, HeaderAction};
 use meridian_edge_cache::purge::control_lag::LagPolicy;
 use meridian_edge_cache::purge::selector::TARGET_SEPARATOR;
+use meridian_edge_cache::store::key::COOKIE_LABEL;
 use meridian_edge_semantics::policy::Policy;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
@@ -409,7 +410,7 @@ impl SiteRules {
                 }
             }
             for name in &rule.key_cookies {
-                out.push_str(";cookie=");
+                out.push_str(COOKIE_LABEL);
                 out.extend(percent_encode(name.as_bytes(), KEY_ENCODE_SET));
                 for value in find_cookies(headers, name) {
                     out.push('=');

@@ -97,8 +97,9 @@ pub(crate) async fn explain(edge: &Edge, probe: &mut ProbeRequest) -> Option<Exp
             .collect(),
         purges: explain_purges(edge, site, matched, now),
         not_stored: edge.not_stored.last(&CacheKey::from(key.as_str())).map(
-            |NotStoredEntry { reason, at, .. }| NotStored {
+            |NotStoredEntry { reason, source, at, .. }| NotStored {
                 reason: reason.to_string(),
+                header: source.map(|source| source.name_header().to_owned()),
                 seconds_ago: now.mono.saturating_duration_since(at).as_secs(),
             },
         ),
@@ -111,7 +112,8 @@ pub(crate) async fn explain(edge: &Edge, probe: &mut ProbeRequest) -> Option<Exp
             .collect(),
         next: match decided_by_rule {
             Some(decision) => {
-                NextRequest { decision: decision.to_owned(), ..NextRequest::default() }
+                let credentials = name_credentials(&Requester::new(site, matched, &probe.headers));
+                NextRequest { decision: decision.to_owned(), credentials, ..NextRequest::default() }
             }
             None => {
                 let next = predict_next_request(edge, site, &key, &variants, probe, matched, now);
@@ -186,7 +188,7 @@ fn predict_next_request(
                 && !is_signed(&probe.headers),
             refreshes,
             stale_may_stand_in: forward.is_some_and(|forward| forward.stale.is_some()),
-            credentials: forward.map(|_| name_credentials(&client)).unwrap_or_default(),
+            credentials: name_credentials(&client),
         };
     match evaluate::decide_cache(&client, &Method::GET, found, now) {
         Decision::Serve { stored, .. }

@@ -18,6 +18,7 @@ use meridian_control_wire::edge_admin::{BreakerRequest, BreakerView, StoreView, 
 use meridian_control_wire::seed::{SeedOutcome, SeedUrl};
 use meridian_control_wire::site_purge::parse_uri;
 use meridian_control_wire::uncounted::UncountedMark;
+use meridian_edge_base::message::header_line::add_header;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_cache::store::{CacheObject, key};
 use meridian_edge_http::client_body::ClientBody;
@@ -354,18 +355,6 @@ fn parse_probe(query: &str) -> Result<ProbeRequest, String> {
     let url = url.ok_or("url is missing: use /v1/explain?url=http://host/path")?;
     let target = parse_target(&url)?;
     Ok(ProbeRequest { url, target, headers, function_key: None })
-}
-
-/// Adds a header that is written as `Name: value`.
-pub(super) fn add_header(headers: &mut HeaderMap, value: &str) -> Result<(), String> {
-    let (name, value) = value
-        .split_once(':')
-        .ok_or_else(|| format!("header = {value:?}: must be \"Name: value\""))?;
-    let invalid_name = |_| format!("header = {name:?}: must be a header name");
-    let name = header::HeaderName::try_from(name.trim()).map_err(invalid_name)?;
-    let value = HeaderValue::from_bytes(value.trim().as_bytes())
-        .map_err(|_invalid| format!("header {name}: the value must not have control characters"))?;
-    headers.try_append(name, value).map(drop).map_err(|_full| "too many headers".to_owned())
 }
 
 /// Parses a URL, or a path of the default site, as given by an operator.

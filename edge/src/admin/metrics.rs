@@ -17,6 +17,7 @@ use meridian_edge_cache::store::deltas::DeltaStatus;
 use meridian_edge_http::server::limits::TimeoutKind;
 use meridian_edge_proxy::downstream::counters::RecheckResult;
 use meridian_edge_proxy::state::Edge;
+use meridian_edge_proxy::traffic::counters::SiteCounters;
 use meridian_edge_proxy::traffic::outcome::Outcome;
 use meridian_edge_semantics::coding::Coding;
 use parking_lot::Mutex;
@@ -131,6 +132,33 @@ fn write_gauge(
     ConstGauge::new(value).encode(metric)
 }
 
+type ReadCounter = fn(&SiteCounters) -> u64;
+
+/// The counters with one series for each site: their names, help texts and values.
+const SITE_TOTALS: [(&str, &str, ReadCounter); 4] = [
+    (
+        "edge_client_requests",
+        "Requests of clients. The sum over all edges counts each once, even with a shield",
+        SiteCounters::read_client_requests,
+    ),
+    (
+        "edge_client_hits",
+        "Requests of clients that needed no fetch of their own, or were hits at a shield",
+        SiteCounters::read_client_hits,
+    ),
+    (
+        "edge_origin_requests",
+        "Requests to the site's origins, with seeds, guest checks, refreshes and retries",
+        |core| load(&core.origin_requests),
+    ),
+    (
+        "edge_server_errors",
+        "Responses with a status of 500 or more, from the origin or the edge itself, but not from \
+         a rule's `respond`. edge_fetch_errors_total has the reason",
+        |core| load(&core.server_errors),
+    ),
+];
+
 impl EdgeCollector {
     fn encode_requests(
         &self,
@@ -140,9 +168,9 @@ impl EdgeCollector {
         let sites = self.0.sites.load();
         let metric = encoder.encode_descriptor(
             "edge_requests",
-            "Requests by site and cache outcome. A rise of uri-miss or stale with a constant \
-             number of hits: the cache is too small, or TTLs are too short. A rise of abandoned: \
-             clients give up waiting",
+            "Requests by site and cache outcome, at a shield also those of other edges. A rise of \
+             uri-miss or stale with a constant number of hits: the cache is too small, or TTLs \
+             are too short. A rise of abandoned: clients give up waiting",
             None,
             MetricType::Counter,
         )?;
@@ -154,18 +182,13 @@ impl EdgeCollector {
             })
         });
         limit.encode_counters("edge_requests", metric, rows)?;
-        let metric = encoder.encode_descriptor(
-            "edge_server_errors",
-            "Responses with a status of 500 or more, from the origin or the edge itself, but not \
-             from a rule's `respond`. edge_fetch_errors_total has the reason",
-            None,
-            MetricType::Counter,
-        )?;
-        let rows = sites.all().iter().map(|site| {
-            let value = site.counters.iter().map(|core| load(&core.server_errors)).sum::<u64>();
-            (Labels::new(&site.name), value)
-        });
-        limit.encode_counters("edge_server_errors", metric, rows)?;
+        for (name, help, read) in SITE_TOTALS {
+            let metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+            let rows = sites.all().iter().map(|site| {
+                (Labels::new(&site.name), site.counters.iter().map(|core| read(core)).sum::<u64>())
+            });
+            limit.encode_counters(name, metric, rows)?;
+        }
         write_counter(
             encoder,
             "edge_misdirected_requests",

@@ -26,6 +26,7 @@ use meridian_control_wire::outage::{
     Rehearsal, RehearsalRequest, Verdict,
 };
 use meridian_edge_access::rehearsal::sign_token;
+use meridian_edge_base::message::header_line::parse_headers;
 use meridian_edge_base::message::host;
 use meridian_edge_cache::store::key::resource;
 use meridian_edge_proxy::downstream::body::Body;
@@ -37,7 +38,7 @@ use meridian_edge_proxy::traffic::targets::PathTargets;
 use meridian_edge_proxy::traffic::top_lists::PathNote;
 use tokio::task::coop::consume_budget;
 
-use crate::admin::handlers::{Admin, AsyncCall, add_header, auth_error_response, parse_target};
+use crate::admin::handlers::{Admin, AsyncCall, auth_error_response, parse_target};
 use crate::admin::outage::assets::list_assets;
 use crate::admin::outage::hosts::{KeyAddress, list_visits};
 use crate::admin::outage::parts::{PathRequests, judge_parts};
@@ -104,14 +105,9 @@ async fn judge_urls(edge: &Arc<Edge>, query: &OutageQuery) -> Result<OutageVerdi
         )));
     }
     let site = query.site.as_ref().map(|name| find_site(edge, name)).transpose()?;
-    let mut headers = HeaderMap::new();
-    query
-        .headers
-        .iter()
-        .try_for_each(|line| add_header(&mut headers, line))
-        .map_err(bad_request)?;
-    let paths = if query.any_query {
-        CachedPaths::find(edge, &query.urls).await
+    let headers = parse_headers(&query.headers).map_err(bad_request)?;
+    let paths = if query.any_query || query.any_cookie {
+        CachedPaths::find(edge, query).await
     } else {
         CachedPaths::default()
     };
@@ -193,7 +189,11 @@ impl OutageContext<'_> {
             addresses.insert(KeyAddress::new(site, &resolved.key));
         }
         let mut by_query = false;
+        if query.any_cookie {
+            self.paths.select_cookie_variant(edge, &mut resolved, &probe, headers.is_empty());
+        }
         if resolved.variants.is_empty()
+            && query.any_query
             && let Some(key) = self.paths.find_key(&site.name, &target)
         {
             by_query = resource(key).target.contains('?');
@@ -218,6 +218,7 @@ impl OutageContext<'_> {
                 path: target.path(),
                 key: &resolved.key,
                 queries,
+                cached: &self.paths,
             };
             verdict.parts = judge_parts(&requests, targets.clone(), verdict.shield.is_some()).await;
         }

@@ -207,10 +207,15 @@ fn read_traffic(edge: &Edge, query: &str) -> Result<EdgeTraffic, AdminError> {
         }
     }
     let all = edge.sites.load();
+    // The rows of a deleted site stay in the lists until others replace them.
+    let is_wanted = |name: &str| match &site {
+        Some(site) => site.name == name,
+        None => all.by_name(name).is_some(),
+    };
     let mut report = EdgeTraffic {
         sites: all.all().iter().map(|site| (site.name.clone(), count_requests(site))).collect(),
         memory_gain: estimate_memory_gain(edge),
-        top: edge.traffic.top_lists.read(site.as_ref().map(|site| site.name.as_str()), rows),
+        top: edge.traffic.top_lists.read_sites(&is_wanted, rows),
         ..EdgeTraffic::default()
     };
     let now = unix_time(edge.clock.now().wall).as_secs();

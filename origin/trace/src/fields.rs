@@ -163,7 +163,7 @@ pub(crate) fn log_column(name: &str) -> Option<Column> {
         "clientip" | "client" | "clientaddress" => (Field::Client, 0),
         "msec" | "timeiso8601" | "ts" => (Field::Time, 0),
         "time" | "timestamp" => (Field::Time, 1),
-        "timelocal" => (Field::Time, 2),
+        "timelocal" | "requestdatetime" => (Field::Time, 2),
         "edgestarttimestamp" | "datetime" | "timestart" | "requesttimestamp" | "t" => {
             (Field::Time, 3)
         }
@@ -205,7 +205,12 @@ impl<'a> Fields<'a> {
     fn get_request(&self) -> Option<(Option<&str>, &str)> {
         let method = self.get(Field::Method);
         let target = self.get(Field::Target);
-        let Some(request) = self.get(Field::RequestLine) else { return Some((method, target?)) };
+        // In S3's log, `request_uri` is a whole request line in quotes.
+        let in_target =
+            target.map(|line| line.trim_matches('"')).filter(|line| line.contains(" HTTP/"));
+        let Some(request) = self.get(Field::RequestLine).or(in_target) else {
+            return Some((method, target?));
+        };
         let (first, rest) = split_request_line(request);
         if first.starts_with('/') || first.contains("://") {
             return Some((method, request));

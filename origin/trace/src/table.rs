@@ -1,11 +1,11 @@
 //! Tables with a header: CSV, also with semicolons, tabs or pipes.
 //!
-//! A table with a column `key` is a trace made for Meridian. Others are
+//! A table with a column `key`, and without `request_uri`, is a trace made for Meridian. Others are
 //! logs, whose columns have the names of a web server's log fields.
 
 use std::borrow::Cow;
 
-use meridian_config::rows::{SEPARATORS, is_comment, split_row};
+use meridian_config::rows::{SEPARATORS, is_comment, normalize_name, split_row};
 
 use crate::fields::{Column, ColumnNames, Field, Fields, log_column, trace_column};
 use crate::log_entry::ParsedLine;
@@ -21,7 +21,10 @@ pub(crate) fn split_line(line: &str, separator: u8) -> Vec<Cow<'_, str>> {
 }
 
 pub(crate) fn parse_trace_header(line: &str) -> Option<Table> {
-    parse_header(line, trace_column, &[Field::Key]).map(|(table, _)| table)
+    let (table, _) = parse_header(line, trace_column, &[Field::Key])?;
+    // S3's access log has both. Its `key` is the object's name, and is `-` for many requests.
+    let names = split_line(line, table.separator);
+    (!names.iter().any(|name| normalize_name(name) == "requesturi")).then_some(table)
 }
 
 pub(crate) fn parse_log_header(line: &str) -> Option<(Table, usize)> {

@@ -1,32 +1,38 @@
 //! Times in logs, as seconds since 1970.
 
 use std::ops::Range;
-use std::sync::LazyLock;
 
-use chrono::Datelike;
-use chrono::format::{Item, Parsed, StrftimeItems, parse_and_remainder};
+use time::format_description::BorrowedFormatItem;
+use time::macros::format_description;
+use time::parsing::Parsed;
+use time::{Date, Time, UtcOffset};
+
+type Format = &'static [BorrowedFormatItem<'static>];
 
 /// `01/02/2024` is missing, because it is ambiguous.
-static DATE_FORMATS: LazyLock<[Format; 7]> = LazyLock::new(|| {
-    ["%d/%b/%Y", "%Y-%m-%d", "%Y/%m/%d", "%Y.%m.%d", "%d.%m.%Y", "%d %b %Y", "%d-%b-%Y"]
-        .map(compile_format)
-});
-static CLOCK_FORMATS: LazyLock<[Format; 2]> =
-    LazyLock::new(|| ["%H:%M:%S%.f", "%H:%M"].map(compile_format));
-static ZONE_FORMAT: LazyLock<Format> = LazyLock::new(|| compile_format("%#z"));
+const DATE_FORMATS: [Format; 7] = [
+    format_description!("[day padding:none]/[month repr:short case_sensitive:false]/[year]"),
+    format_description!("[year]-[month padding:none]-[day padding:none]"),
+    format_description!("[year]/[month padding:none]/[day padding:none]"),
+    format_description!("[year].[month padding:none].[day padding:none]"),
+    format_description!("[day padding:none].[month padding:none].[year]"),
+    format_description!("[day padding:none] [month repr:short case_sensitive:false] [year]"),
+    format_description!("[day padding:none]-[month repr:short case_sensitive:false]-[year]"),
+];
+const CLOCK_FORMAT: Format = format_description!(
+    version = 2,
+    "[hour padding:none]:[minute][optional [:[second][optional [.[subsecond]]]]]"
+);
+const ZONE_FORMAT: Format = format_description!(
+    version = 2,
+    "[offset_hour sign:mandatory][optional [:]][optional [[offset_minute]]]"
+);
 
-/// Compiled once, since that takes longer than to apply it.
-type Format = Vec<Item<'static>>;
-
-fn compile_format(format: &'static str) -> Format {
-    StrftimeItems::new(format).collect()
-}
-
-/// The start of `text` in this format, and the rest.
-fn parse_start<'t>(text: &'t str, format: &Format) -> Option<(Parsed, &'t str)> {
+/// The value at the start of `text` in this format, and the rest.
+fn parse_start<T: TryFrom<Parsed>>(text: &str, format: Format) -> Option<(T, &str)> {
     let mut parsed = Parsed::new();
-    let rest = parse_and_remainder(&mut parsed, text, format.iter()).ok()?;
-    Some((parsed, rest))
+    let rest = parsed.parse_items(text.as_bytes(), format).ok()?;
+    Some((parsed.try_into().ok()?, text.get(text.len() - rest.len()..)?))
 }
 
 /// The largest timestamp that is read as seconds (the year 5138). Larger numbers are milliseconds,
@@ -79,28 +85,20 @@ pub(crate) fn are_serial_days(values: impl Iterator<Item = String>, has_seconds:
 /// Parses a time such as `10/Oct/2000:13:55:36 -0700`, `2000-10-10T13:55:36.5-07:00` or
 /// `10.10.2000 13:55`. Without a zone it is UTC.
 pub(crate) fn parse_datetime(text: &str) -> Option<f64> {
-    let (date, rest) = DATE_FORMATS.iter().find_map(|format| {
-        let (parsed, rest) = parse_start(text, format)?;
-        // `%Y` also matches a day of two digits.
-        Some((parsed.to_naive_date().ok().filter(|date| date.year() > 999)?, rest))
-    })?;
+    let (date, rest) = DATE_FORMATS.iter().find_map(|format| parse_start::<Date>(text, format))?;
     let clock = rest.trim_start_matches([':', 'T', ',', ' ']);
-    let (time, zone) = CLOCK_FORMATS.iter().find_map(|format| {
-        let (parsed, zone) = parse_start(clock, format)?;
-        Some((parsed.to_naive_time().ok()?, zone))
-    })?;
-    let local = date.and_time(time).and_utc();
-    let seconds = local.timestamp() - i64::from(parse_utc_offset(zone.trim())?);
-    Some(seconds as f64 + f64::from(local.timestamp_subsec_nanos()) / 1e9)
+    let (time, zone) = parse_start::<Time>(clock, CLOCK_FORMAT)?;
+    let moment = date.with_time(time).assume_offset(parse_utc_offset(zone.trim())?);
+    Some(moment.unix_timestamp() as f64 + f64::from(moment.nanosecond()) / 1e9)
 }
 
-/// The UTC offset in seconds: `-0700`, `+05:30`, `+01`, `Z`.
-fn parse_utc_offset(zone: &str) -> Option<i32> {
-    if ["", "UTC", "GMT"].contains(&zone) {
-        return Some(0);
+/// Parses `-0700`, `+05:30`, `+01` or `Z`.
+fn parse_utc_offset(zone: &str) -> Option<UtcOffset> {
+    if ["", "Z", "z", "UTC", "GMT"].contains(&zone) {
+        return Some(UtcOffset::UTC);
     }
-    let (parsed, rest) = parse_start(zone, &ZONE_FORMAT)?;
-    parsed.offset().filter(|_| rest.is_empty())
+    let (offset, rest) = parse_start(zone, ZONE_FORMAT)?;
+    rest.is_empty().then_some(offset)
 }
 
 #[cfg(test)]

@@ -154,9 +154,14 @@ async fn check_life_of_site(cluster: &Cluster) {
     assert_eq!((routed.text(), routed.header("x-you")), ("api", Some("127.0.0.1")));
     assert_eq!(visit("/old").await.header("location"), Some("/new"));
 
+    let is_in_report = async || cluster.run(&["outage", "--json"]).await.stdout.contains("/api/a");
+    assert!(is_in_report().await);
+
     cluster.run_ok(&["site", "remove", "blog"]).await;
     let is_gone = async || (visit("/").await.text() != "blog").then_some(());
     eventually("the edge has removed the site", WAIT_TIMEOUT, is_gone).await;
+    let is_forgotten = async || (!is_in_report().await).then_some(());
+    eventually("the outage report has left out the site", WAIT_TIMEOUT, is_forgotten).await;
     assert!(cluster.run(&["site", "get", "blog"]).await.stderr.contains("there is no site blog"));
 }
 

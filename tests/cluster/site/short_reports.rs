@@ -84,7 +84,7 @@ async fn misses_begin_with_the_hit_ratio_and_the_cause_that_costs_most() {
     }
     let percent = replies.iter().filter(|reply| reply.is_hit()).count() * 100 / replies.len();
     let text = Process::run(&["traffic", "misses", "--edge", edge.admin()]).await.stdout;
-    assert!(text.lines().nth(2).unwrap().contains("the request had a cookie"), "{text}");
+    assert!(text.lines().nth(3).unwrap().contains("the request had a cookie"), "{text}");
     assert_eq!(read_answer(&text), [percent, replies.len()], "{text}");
     let all =
         Process::run(&["traffic", "misses", "--details", "--edge", edge.admin()]).await.stdout;

@@ -19,6 +19,11 @@ async fn start_shop() -> ScriptedOrigin {
     shop.script("/private", page("account", "private"));
     shop.script("/varies", page("account", "max-age=60").header("vary", "cookie"));
     shop.script("/broken", status(500));
+    shop.script("/missing", status(404));
+    shop.script_fn("/home", |seen| {
+        let page = ok("home").header("content-type", "text/html");
+        if seen.header("cookie").is_some() { page.header("cache-control", "private") } else { page }
+    });
     shop
 }
 
@@ -28,7 +33,7 @@ async fn run_tests(shop: &ScriptedOrigin, tests: &str) -> (ProcessOutput, String
     let [file, site, junit] =
         ["tests.toml", "site.toml", "junit.xml"].map(|name| folder.path().join(name));
     let text = "hosts = ['shop.example']\norigin = 'https://shop.invalid'\nquery.drop = ['utm_*']\n\
-                certificate = 'acme'\nhttps = 'redirect'";
+                certificate = 'acme'\nhttps = 'redirect'\n[[rule]]\nwhen.path = '/home'\nlast_resort = '1d'";
     fs::write(site, text).unwrap();
     fs::write(&file, tests).unwrap();
     let words = [
@@ -76,7 +81,7 @@ steps = [
 
 [[test]]
 name = "accounts"
-private = { urls = ["/private", "/varies"], clients = [["Cookie: ${ANNA}"], ["Cookie: session=ben"], []] }
+private = { urls = ["/private", "/varies", "/home"], clients = [["Cookie: ${ANNA}"], ["Cookie: session=ben"], []] }
 "#;
     let shop = start_shop().await;
     let (ended, junit) = run_tests(&shop, tests).await;
@@ -106,6 +111,11 @@ async fn each_kind_of_expectation_fails_with_its_line() {
         (private("/leaky"), "client 2 gets the response that was fetched for client 1"),
         (private("/leaky-when-down"), "client 2 gets the response"),
         (private("/broken"), "status is 500"),
+        (private("/missing"), "every client gets 404 for every URL"),
+        (
+            "steps = [{ run = 'exit 3' }, { get = '/p/1', expect = { status = 200 } }]".to_owned(),
+            "the command failed",
+        ),
     ];
     let tests: Vec<_> =
         rows.iter().map(|(keys, _)| format!("[[test]]\nname = 'a <&> b'\n{keys}\n")).collect();

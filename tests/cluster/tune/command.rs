@@ -233,3 +233,32 @@ async fn a_long_visit_fits_in_100_mib() {
     let peak = total - code;
     assert!(peak < 50 << 20, "{peak}");
 }
+
+#[tokio::test]
+async fn the_saved_visit_has_no_credential_and_can_be_repeated() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(page("home").header("set-cookie", "session=secret"));
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("visit.har");
+    let file = file.to_str().unwrap();
+    let tuning = Tuning::start_with(&origin.url(), &["--save-visit", file]).await;
+    tuning.get("/", &[("accept", "text/html"), ("cookie", "session=secret")]).await;
+    tuning.get("/next", &[("rsc", "1"), ("authorization", "secret")]).await;
+    tuning.get("/me?token=secret", &[]).await;
+    tuning.finish("").await;
+    let saved = fs::read_to_string(file).unwrap();
+    assert!(
+        ["secret", "session", "authorization"].iter().all(|word| !saved.contains(word)),
+        "{saved}"
+    );
+
+    let earlier = origin.all_requests().len();
+    let ended =
+        Process::run(&["load", "--target", &origin.url(), "--visit", file, "--visitors", "1"])
+            .await;
+    assert!(ended.status.success(), "{ended:?}");
+    let repeated = &origin.all_requests()[earlier..];
+    let repeated =
+        Vec::from_iter(repeated.iter().map(|seen| (seen.path.as_str(), seen.header("rsc"))));
+    assert_eq!(repeated, [("/", None), ("/next", Some("1"))]);
+}

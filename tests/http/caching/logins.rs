@@ -9,7 +9,6 @@ use std::fs;
 use std::pin::pin;
 
 use meridian_config::edge::Edge;
-use meridian_config::tracking::list_tracking_cookies;
 use meridian_config::units::HumanDuration;
 use meridian_tests::client::Reply;
 use meridian_tests::edge::EdgeProcess;
@@ -413,10 +412,7 @@ async fn a_slow_password_form_ends_the_old_page() {
 
 #[tokio::test]
 async fn analytics_cookies_are_harmless_without_a_preset() {
-    let names = list_tracking_cookies().iter().map(String::as_str);
-    let names = names.chain(["__eoi", "_dc_gtm_UA-1-1", "FPID"]);
-    let cookies = names.map(|name| format!("{}=1", name.replace('*', "X1")));
-    let cookies = cookies.collect::<Vec<_>>().join("; ");
+    let cookies = "_ga=1; _ga_X1=1; _gid=1; _fbp=1; __eoi=1; _dc_gtm_UA-1-1=1; FPID=1".to_owned();
     let origin = ScriptedOrigin::start().await;
     origin.script_default(add_headers(ok("page"), &[HTML]));
     let edge = start_edge(&origin, "default_ttl = '1h'").await;

@@ -185,6 +185,7 @@ async fn only_edges_get_internal_fields() {
         "meridian-guest-checked",
         "meridian-lifetime",
         "meridian-node",
+        "meridian-outcome",
         "meridian-verdict",
         "surrogate-key",
     ];

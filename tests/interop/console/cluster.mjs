@@ -142,6 +142,8 @@ async function tabs (place) {
     connected.push(await screen.becomes(`${HERE} && document.querySelectorAll('.region').length === 3`))
   }
   claim('eight tabs work in one browser', connected.every(Boolean), connected.join(' '))
+  const keyless = await Screen.open(chromium, `${place.base}/#edges`, { like: first })
+  claim('a new tab needs no key of its own', await keyless.becomes(HERE), await keyless.text())
 }
 
 // `up` restarts what was killed; the page says what is missing, and goes on by itself.

@@ -33,7 +33,7 @@ export class FakeTraffic {
     }
     return {
       site, sites: { shop: this.requests, blog: 0, [MARKUP]: 1 }, since: 1_700_000_000, edges: 3 - this.unreachable.length,
-      unreachable: this.unreachable, requests, hits: 0.58 * requests, local: 0, errors: requests && 3000, hit_ratio: requests && 0.58,
+      unreachable: this.unreachable, requests, hits: 0.58 * requests, local: 0, errors: requests && 3000, hit_ratio: requests && 0.58, spared: requests && 0.52,
       causes: requests ? causes : [], top: requests ? top : {}
     }
   }

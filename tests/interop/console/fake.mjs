@@ -74,10 +74,10 @@ export class Fake {
       key: 'banner',
       etag: '"7"',
       position: '07',
-      effective: 'open all day',
+      effective: { same: 1, text: 'open all day', color: 'red' },
       siblings: [
-        { value: 'open all day', by: 'ada', at: '2026-12-22T23:31:00Z', replica: 'control-1' },
-        { value: 'closed on Monday', by: 'ben', at: '2026-12-22T23:31:04Z', replica: 'control-3' }
+        { value: { same: 1, text: 'open all day' }, by: 'ada', at: '2026-12-22T23:31:00Z', replica: 'control-1' },
+        { value: { same: 1, text: 'closed on Monday', color: 'red' }, by: 'ben', at: '2026-12-22T23:31:04Z', replica: 'control-3' }
       ]
     }]
     this.purge({ url: '/' })

@@ -141,6 +141,10 @@ async function text ({ open, claim }) {
   claim('names that look like markup stay text', await screen.becomes(`document.body.innerText.includes(${JSON.stringify(name)})`) &&
     await screen.see("document.images.length === 0"), await screen.text())
   claim('values in conflict are next to each other', await screen.becomes('/open all day[^]*closed on Monday/.test(document.body.innerText)'), await screen.text())
+  const conflict = await screen.see("document.querySelector('.conflict').innerText")
+  claim('only their differences are shown', !conflict.includes('same'), conflict)
+  claim('a choice says what it drops', conflict.includes('drops: text = "closed on Monday"; color = "red"'), conflict)
+  claim('the value in use is shown', /edges use a mix of them:\s+text = "open all day"\s+color = "red"/.test(conflict), conflict)
   await screen.press('Choose')
   claim('and one can be chosen', await screen.becomes("!document.querySelector('.conflict')"), await screen.text())
 }

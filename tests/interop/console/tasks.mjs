@@ -19,6 +19,10 @@ async function checkLoad (place) {
   await press('Start')
   await sees('without cached URLs, the advice needs no flag', 'send visitors instead', '.stage')
   await press('Visitors')
+  await type('[name=host]', 'http://shop.example/')
+  await press('Start')
+  await sees('a URL is refused as the host', 'a name such as shop.example', '.guide')
+  await screen.see("document.querySelector('[name=host]').value = ''; 0")
   await type('[name=seconds]', '600')
   await press('Start')
   place.claim('visitors also request what cannot be cached', await becomesTrue('a private page is requested', () => PRIVATE.some(page => place.requested.has(page))), await screen.text())
@@ -75,8 +79,11 @@ async function checkOutage (place) {
   const [surviving, failing] = [await list('surviving'), await list('failing')]
   claim('all pages that survive are listed', hasAll(surviving, KEPT), await screen.text())
   claim('and all that fail', hasAll(failing, PRIVATE), await screen.text())
+  const links = await screen.see("[...document.querySelectorAll('.columns a')].map(link => link.innerText)")
+  claim('each of them once', failing.every(url => links.filter(link => link === url).length === 1), links.join('\n'))
+  claim('on the first screen', await screen.see("document.querySelector('.page-list.failing a').getBoundingClientRect().bottom < innerHeight"))
   await sees('the lists add up to the headline', `${surviving.length} of ${surviving.length + failing.length} pages`, 'h1')
-  for (const [url, verdict] of [[KEPT[0], 'served'], [PRIVATE[0], 'fails. The response was not cached: it has Cache-Control: no-store'], ['/unvisited', 'fails. The URL is not cached']]) {
+  for (const [url, verdict] of [[KEPT[0], 'served'], [PRIVATE[0], 'fails. The response was not cached: it has no-store in Cache-Control'], ['/unvisited', 'fails. The URL is not cached']]) {
     await type('[name=url]', url)
     await press('Check this URL')
     await sees(`${url} is checked alone`, verdict, '.verdicts')
@@ -86,6 +93,13 @@ async function checkOutage (place) {
 async function checkPurgeAll (place) {
   const { claim, edges } = place
   const { screen, answer, wasAsked, type, press, sees } = await openPage(place, 'purges')
+  for (const [kind, text] of [['Prefix', '/'], ['Prefix', 'https://shop.example/'], ['URL', '/*'], ['Host', 'shop.example']]) {
+    await press(kind)
+    await type('[name=what]', text)
+    await answer(false)
+    await screen.see("document.querySelector('.guide .next').click(); 0")
+    claim(`a purge of the ${kind} ${text} asks first`, await wasAsked('Purge the whole site'), await screen.text())
+  }
   await press('All')
   await answer(false)
   await press('Purge')

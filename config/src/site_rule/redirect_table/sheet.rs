@@ -228,6 +228,19 @@ pub(super) fn convert_spaces(text: &str) -> Option<String> {
     Some(table)
 }
 
+/// What to change if `text` has a line such as `/old /new;`.
+pub(super) fn describe_nginx_map(text: &str) -> Option<String> {
+    let is_entry = |line: &str| {
+        let words = Vec::from_iter(line.split_whitespace().map(|word| word.trim_matches('"')));
+        matches!(words[..], [from, to] if is_url(from) && is_url(to) && to.ends_with(';'))
+    };
+    let (number, _) = (1..).zip(text.lines()).find(|(_, line)| is_entry(line))?;
+    Some(format!(
+        "line {number} ends with \";\", as in an nginx map: remove the \";\" from the end of each \
+         line, and keep only the lines with two URLs"
+    ))
+}
+
 /// Takes the rows above the redirects, and returns the number of titles and the heading.
 fn take_heading(rows: &mut Rows<'_>) -> Result<(usize, Option<Row>), String> {
     let is_redirect = |row: &Row| {

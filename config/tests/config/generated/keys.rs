@@ -7,7 +7,6 @@ use meridian_config::control::{Control, Front};
 use meridian_config::edge::Edge;
 use meridian_config::load::parse;
 use meridian_config::origin::Origin;
-use meridian_config::reload::is_reloadable;
 use meridian_config::role::Role;
 use meridian_config::violation::Violations;
 use serde_json::{Value, json};
@@ -209,7 +208,9 @@ impl File {
                 (Some(value), _) => Some(value.clone()).filter(|value| !value.is_null()),
                 (None, _) => key.default.take(), // serde omits it
             };
-            key.reload = match is_reloadable::<R>(&key.path) {
+            let is_within =
+                |table: &&str| format!("{}.", key.path).starts_with(&format!("{table}."));
+            key.reload = match R::RELOADABLE.iter().any(is_within) {
                 true if fixed_by_http3.contains(&key.path) => Reload::UnlessHttp3,
                 true => Reload::Yes,
                 false => Reload::No,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use meridian_control_node::problem::{Code, Problem};
+use meridian_report::url_input::check_host;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -55,6 +56,7 @@ impl LoadRequest {
                 return reject(format!("{name} = {count}: must be 1 to {max}"));
             }
         }
+        self.host.as_deref().map_or(Ok(()), check_host).or_else(reject)?;
         if self.seconds.is_some() && self.requests.is_some() {
             return reject("give either seconds or requests".to_owned());
         }

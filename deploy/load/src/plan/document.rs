@@ -243,7 +243,8 @@ fn describe_recommendation(plan: &Plan, best: Recommendation) -> Vec<String> {
     if best.ttl_seconds.is_some()
         && short_log.is_none()
         && plan.forecast.models_expiry
-        && let Some(point) = plan.view.grid.find_column(None).and_then(Column::find_enough_memory)
+        && let Some(column) = plan.view.grid.find_column(None)
+        && let Some(point) = column.find_memory_for_hits()
     {
         lines.push(format!(
             "If you keep {}, {} is enough, for {limit}{}.",
@@ -251,8 +252,20 @@ fn describe_recommendation(plan: &Plan, best: Recommendation) -> Vec<String> {
             plan.unit.format_memory(point.memory),
             format_share(point.ratios.hit_ratio)
         ));
+        lines.extend(describe_byte_gain(plan, column, point));
     }
     lines
+}
+
+/// What more memory than `enough` would add. The table shows no bytes for this column.
+fn describe_byte_gain(plan: &Plan, column: &Column, enough: Point) -> Option<String> {
+    let larger = column.find_enough_memory().filter(|point| point.memory > enough.memory)?;
+    Some(format!(
+        "With {}, the cache sends {} of the bytes instead of {}.",
+        plan.unit.format_memory(larger.memory),
+        format_share(larger.ratios.byte_hit_ratio?),
+        format_share(enough.ratios.byte_hit_ratio?)
+    ))
 }
 
 fn list_figures(plan: &Plan) -> Vec<(String, String)> {

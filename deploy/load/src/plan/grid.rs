@@ -30,6 +30,12 @@ impl Column {
         self.points.iter().map(|point| point.ratios.hit_ratio).fold(0.0, f64::max)
     }
 
+    /// The smallest cache that has nearly all hits of this TTL, by requests.
+    pub(super) fn find_memory_for_hits(&self) -> Option<Point> {
+        let min = self.find_max_ratio() - MEMORY_TOLERANCE;
+        self.points.iter().find(|point| point.ratios.hit_ratio >= min).copied()
+    }
+
     /// The smallest cache that has nearly all hits of this TTL, by requests and by bytes.
     pub(super) fn find_enough_memory(&self) -> Option<Point> {
         let min = self.find_max_ratio() - MEMORY_TOLERANCE;

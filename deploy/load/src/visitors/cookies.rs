@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
+use http::HeaderMap;
+use http::header::COOKIE;
+
 /// As in Chromium.
 const MAX_COOKIES: usize = 180;
 const MAX_COOKIE_SIZE: usize = 4_096;
@@ -17,6 +20,17 @@ struct Cookie {
 }
 
 impl CookieJar {
+    /// Starts with the cookies of a request, for the whole site.
+    pub(super) fn from_headers(headers: &HeaderMap) -> Self {
+        let mut jar = Self::default();
+        for line in headers.get_all(COOKIE) {
+            for cookie in String::from_utf8_lossy(line.as_bytes()).split(';') {
+                jar.store_cookie("/", cookie, SystemTime::now());
+            }
+        }
+        jar
+    }
+
     /// Applies a `Set-Cookie` header of the response for `target`.
     pub(super) fn store_cookie(&mut self, target: &str, header: &str, now: SystemTime) {
         let mut pairs = header.split(';').map(|part| part.split_once('='));

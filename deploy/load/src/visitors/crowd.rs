@@ -11,8 +11,9 @@ use url::Url;
 
 use crate::crawl::References;
 use crate::error::LoadError;
-use crate::options::Options;
+use crate::options::{Options, Workload};
 use crate::placement::Placement;
+use crate::recorded::RecordedVisit;
 use crate::visitors::counters::VisitorCounters;
 use crate::workers::Members;
 
@@ -45,6 +46,12 @@ impl Crowd {
             remaining_requests: AtomicU64::new(0),
             counters: Mutex::default(),
         })
+    }
+
+    /// The recorded visit that the visitor with this number repeats.
+    pub(super) fn select_visit(&self, number: u64) -> Option<&RecordedVisit> {
+        let Workload::Visitors { visits, .. } = &self.options.workload else { return None };
+        visits.get(usize::try_from(number.checked_rem(visits.len() as u64)?).ok()?)
     }
 
     pub(super) fn has_requests_left(&self) -> bool {

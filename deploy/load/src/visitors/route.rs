@@ -11,7 +11,7 @@ use http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
 use url::Url;
 
-use crate::client::{Client, RequestError, ResponseSummary};
+use crate::client::{BrowserRequest, Client, RequestError, ResponseSummary};
 use crate::endpoint::Endpoint;
 use crate::options::{EdgeIndex, Entrance, Options};
 use crate::placement::select_entry;
@@ -38,7 +38,11 @@ impl<'a> Route<'a> {
 
     /// Requests `path`. Also returns the edge that has served it, or else one of the visitor's
     /// region.
-    pub(super) async fn fetch(&self, path: &PathAndQuery, lines: &str) -> (EdgeIndex, FetchResult) {
+    pub(super) async fn fetch(
+        &self,
+        path: &PathAndQuery,
+        request: &BrowserRequest,
+    ) -> (EdgeIndex, FetchResult) {
         let Crowd { options, placement, .. } = self.crowd;
         let edge = placement.select_edge(self.region, path.as_str(), options.seed, self.visit);
         let home = EdgeIndex { region: self.region, edge };
@@ -51,7 +55,7 @@ impl<'a> Route<'a> {
                 None => return (home, Err(no_edge_error())),
             },
             (None, Entrance::FrontDoor(front)) => {
-                let outcome = self.send_request(front, &self.add_location(path), lines).await;
+                let outcome = self.send_request(front, &self.add_location(path), request).await;
                 let Ok((summary, headers, _)) = &outcome else { return (home, outcome) };
                 match find_redirect_target(options, summary.status, headers) {
                     Some(edge) => *self.assigned.lock().insert(edge),
@@ -60,7 +64,7 @@ impl<'a> Route<'a> {
             }
         };
         match options.find_edge(edge) {
-            Some(target) => (edge, self.send_request(&target.url, path, lines).await),
+            Some(target) => (edge, self.send_request(&target.url, path, request).await),
             None => (home, Err(no_edge_error())),
         }
     }
@@ -69,14 +73,14 @@ impl<'a> Route<'a> {
         &self,
         server: &'a Endpoint,
         path: &PathAndQuery,
-        lines: &str,
+        request: &BrowserRequest,
     ) -> FetchResult {
         let idle = self.idle.lock().extract_if(.., |(other, _)| *other == server).next();
         let mut client = match idle {
             Some((_, client)) => client,
             None => Client::new(server, &self.crowd.host, self.crowd.options.timeout),
         };
-        let outcome = client.fetch(path, lines).await;
+        let outcome = client.fetch(path, request).await;
         self.idle.lock().push((server, client));
         outcome
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use flate2::read::GzDecoder;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use meridian_origin_release::browser::{Document, FAVICON};
 use meridian_origin_release::references::Syntax;
 use parking_lot::Mutex;
@@ -17,10 +17,11 @@ use rand::rngs::ChaCha8Rng;
 use rand::seq::IteratorRandom;
 use tokio::time::{Instant, sleep};
 
-use crate::client::{MAX_KEPT_BODY, RequestError};
+use crate::client::{BrowserRequest, MAX_KEPT_BODY, RequestError};
 use crate::counters::{Exchange, RequestTiming};
 use crate::crawl::{References, find_requests};
 use crate::hash::hash;
+use crate::recorded::RecordedRequest;
 use crate::redirects::{MAX_REDIRECTS, Redirect, resolve_redirect};
 use crate::visitors::browser_cache::{CachedContent, Content};
 use crate::visitors::cookies::CookieJar;
@@ -32,7 +33,7 @@ use crate::workload::{Job, ObjectKind};
 /// Pages that a visitor opens before leaving.
 pub(crate) const PAGES_PER_VISIT: usize = 5;
 /// Requests at a time, as in browsers over HTTP/1.1.
-const MAX_CONNECTIONS: usize = 6;
+pub(super) const MAX_CONNECTIONS: usize = 6;
 /// Max assets of one page.
 const MAX_ASSETS: usize = 500;
 const MAX_PARSED_BODIES: usize = 1_000;
@@ -64,19 +65,39 @@ impl<'a> Visit<'a> {
             context,
             region,
             number,
-            cookies: Mutex::default(),
+            cookies: Mutex::new(CookieJar::from_headers(&crowd.options.headers)),
             cache: Mutex::default(),
             has_requested_page: AtomicBool::new(false),
             route: Route::new(crowd, region, number),
         }
     }
 
+    /// Counts the visit, and returns the source of its random choices.
+    pub(super) fn start_visit(&self) -> ChaCha8Rng {
+        self.crowd.counters.lock().visits += 1;
+        ChaCha8Rng::seed_from_u64(hash(&(self.crowd.options.seed, self.number)))
+    }
+
+    /// Whether the run sends no more requests.
+    pub(super) fn is_over(&self) -> bool {
+        self.context.stop.is_cancelled() || !self.crowd.has_requests_left()
+    }
+
+    /// Waits for the time between two pages.
+    pub(super) async fn pause(&self, random: &mut ChaCha8Rng) {
+        let pause = draw_pause(self.crowd.options.pacing.think_time(), random);
+        self.context.stop.run_until_cancelled(sleep(pause)).await;
+    }
+
+    pub(super) fn record_page(&self, elapsed: Duration, references: &References) {
+        let is_timed = self.has_requested_page.swap(false, Ordering::Relaxed) && !self.is_over();
+        self.crowd.counters.lock().record_page(is_timed.then_some(elapsed), references);
+    }
+
     pub(super) async fn browse(&self) {
-        let options = &self.crowd.options;
-        let mut random = ChaCha8Rng::seed_from_u64(hash(&(options.seed, self.number)));
+        let mut random = self.start_visit();
         let mut path = "/".to_owned();
         let mut links = BTreeSet::new();
-        self.crowd.counters.lock().visits += 1;
         for number in 1..=PAGES_PER_VISIT {
             // After an error, a download or a dead end, the visitor goes back to the last page.
             if let Some(found) = self.load_page(&path).await.filter(|found| !found.is_empty()) {
@@ -86,8 +107,7 @@ impl<'a> Visit<'a> {
             let next = links.iter().choose(&mut random).filter(|_| number < PAGES_PER_VISIT);
             let Some(next) = next else { return };
             path.clone_from(next);
-            let pause = draw_pause(options.pacing.think_time(), &mut random);
-            self.context.stop.run_until_cancelled(sleep(pause)).await;
+            self.pause(&mut random).await;
         }
     }
 
@@ -115,10 +135,7 @@ impl<'a> Visit<'a> {
                 }
             }
         }
-        let is_cut_short = self.context.stop.is_cancelled() || !self.crowd.has_requests_left();
-        let is_timed = self.has_requested_page.load(Ordering::Relaxed) && !is_cut_short;
-        let elapsed = is_timed.then(|| started.elapsed());
-        self.crowd.counters.lock().record_page(elapsed, &page.references);
+        self.record_page(started.elapsed(), &page.references);
         Some(page.references.links.iter().filter(|link| **link != path).cloned().collect())
     }
 
@@ -142,6 +159,29 @@ impl<'a> Visit<'a> {
         }
         self.record_chain(chain, is_page);
         found
+    }
+
+    /// Sends a request of a recorded visit, and returns the status that the browser acts on.
+    pub(super) async fn repeat_request(&self, recorded: &RecordedRequest) -> Option<StatusCode> {
+        let RecordedRequest { target, headers, is_head, is_page, is_conditional } = recorded;
+        let path = target.as_str();
+        let cached = self.cache.lock().get(path).map(|cached| cached.content.clone());
+        let method = if *is_head { Method::HEAD } else { Method::GET };
+        let request = BrowserRequest { method, headers: HeaderMap::clone(headers) };
+        let mut chain = Chain::new();
+        let cached = cached.filter(|_| *is_conditional);
+        let content = self.request_content(path, *is_page, request, cached, &mut chain).await;
+        if let Some(content) = content.as_ref().filter(|content| content.status.is_redirection()) {
+            let location = content.read_header("location");
+            self.crowd.counters.lock().last_redirect = Some(location.to_owned());
+            if resolve_redirect(&self.crowd.site, path, location).is_some() {
+                chain
+                    .iter_mut()
+                    .for_each(|(exchange, _)| exchange.mark_redirect(Redirect::Followed));
+            }
+        }
+        self.record_chain(chain, *is_page);
+        Some(content?.status)
     }
 
     /// Counts the requests of a chain. Only its end shows whether they have failed.
@@ -170,8 +210,23 @@ impl<'a> Visit<'a> {
             Some(cached) if cached.is_fresh(&cookie, now) => return Some(cached.content.clone()),
             cached => cached.map(|cached| cached.content.clone()),
         };
-        let lines = format_headers(is_page, &cookie, cached.as_ref());
-        let (exchange, content) = self.send_request(path, &lines, is_page).await?;
+        self.request_content(path, is_page, build_request(is_page), cached, chain).await
+    }
+
+    /// Sends `request` with the visitor's cookies, and with the validators of `cached`. Stores what
+    /// the response brings.
+    async fn request_content(
+        &self,
+        path: &str,
+        is_page: bool,
+        mut request: BrowserRequest,
+        cached: Option<Content>,
+        chain: &mut Chain,
+    ) -> Option<Content> {
+        let cookie = self.cookies.lock().format_header(path, SystemTime::now());
+        request.headers.extend(self.crowd.options.headers.clone());
+        add_state(&mut request.headers, &cookie, cached.as_ref());
+        let (exchange, content) = self.send_request(path, &request, is_page).await?;
         chain.push((exchange, content.clone()));
         let mut content = content?;
         let received = SystemTime::now();
@@ -193,7 +248,7 @@ impl<'a> Visit<'a> {
     async fn send_request(
         &self,
         path: &str,
-        lines: &str,
+        request: &BrowserRequest,
         is_page: bool,
     ) -> Option<(Exchange, Option<Content>)> {
         let target = path.parse().ok()?;
@@ -203,7 +258,7 @@ impl<'a> Visit<'a> {
         }
         self.has_requested_page.fetch_or(is_page, Ordering::Relaxed);
         let sent_at = Instant::now();
-        let (sender, outcome) = self.route.fetch(&target, lines).await;
+        let (sender, outcome) = self.route.fetch(&target, request).await;
         let latency = sent_at.elapsed();
 
         let mut content = None;
@@ -238,6 +293,9 @@ impl<'a> Visit<'a> {
         headers: &HeaderMap,
         body: &[u8],
     ) -> Arc<References> {
+        if self.crowd.select_visit(self.number).is_some() {
+            return Arc::default();
+        }
         let content_type = headers.get("content-type").and_then(|value| value.to_str().ok());
         let syntax = content_type.and_then(Syntax::from_content_type);
         let document = match syntax.filter(|_| status.is_success()) {
@@ -270,18 +328,31 @@ impl<'a> Visit<'a> {
     }
 }
 
-/// The header lines of a request, each after a line break.
-fn format_headers(is_page: bool, cookie: &str, cached: Option<&Content>) -> String {
+/// The request of a visitor who follows links.
+fn build_request(is_page: bool) -> BrowserRequest {
+    let headers = [
+        (header::ACCEPT, if is_page { "text/html,application/xhtml+xml,*/*;q=0.8" } else { "*/*" }),
+        (header::ACCEPT_ENCODING, "gzip"),
+        (header::ACCEPT_LANGUAGE, "en-US,en;q=0.9"),
+    ];
+    let headers = headers.map(|(name, value)| (name, HeaderValue::from_static(value)));
+    BrowserRequest { method: Method::GET, headers: HeaderMap::from_iter(headers) }
+}
+
+/// Sets the headers that depend on earlier responses.
+fn add_state(headers: &mut HeaderMap, cookie: &str, cached: Option<&Content>) {
     let cached = cached.filter(|cached| cached.find_member("cache-control", "no-store").is_none());
     let validator = |name| cached.map_or("", |cached| cached.read_header(name));
-    let headers = [
-        ("Accept", if is_page { "text/html,application/xhtml+xml,*/*;q=0.8" } else { "*/*" }),
-        ("Accept-Encoding", "gzip"),
-        ("Accept-Language", "en-US,en;q=0.9"),
-        ("Cookie", cookie),
-        ("If-None-Match", validator("etag")),
-        ("If-Modified-Since", validator("last-modified")),
-    ];
-    let present = headers.iter().filter(|(_, value)| !value.is_empty());
-    present.flat_map(|(name, value)| ["\r\n", name, ": ", value]).collect()
+    headers.remove(header::COOKIE); // the visitor's cookies include those of the options
+    for (name, value) in [
+        (header::COOKIE, cookie),
+        (header::IF_NONE_MATCH, validator("etag")),
+        (header::IF_MODIFIED_SINCE, validator("last-modified")),
+    ] {
+        if let Some(value) =
+            HeaderValue::from_bytes(value.as_bytes()).ok().filter(|it| !it.is_empty())
+        {
+            headers.insert(name, value);
+        }
+    }
 }

@@ -1,7 +1,10 @@
 //! Describes the codes of an explanation in words.
 
+use std::collections::BTreeSet;
+
 use meridian_control_wire::explain::{
-    Explanation, INHERITED_BYPASS, MatchingRule, MatchingSelector, NextRequest, StoredVariant,
+    Explanation, INHERITED_BYPASS, MatchingRule, MatchingSelector, NextRequest, NotStored,
+    StoredVariant,
 };
 use serde_json::Value;
 
@@ -21,11 +24,18 @@ pub fn describe_next(explanation: &Explanation) -> String {
     let meaning = match name_outcome(next) {
         "hit" => "served from the cache",
         "bypass" => &describe_bypass(explanation),
-        "uri-miss" => &format!("not in the cache, so it goes to {upstream}"),
+        "uri-miss" => &match describe_uncached(explanation) {
+            Some(cause) => format!("not cached, because {cause}. So it goes to {upstream}"),
+            None => format!("not in the cache, so it goes to {upstream}"),
+        },
         "miss" => {
             &format!("the cached response is for anonymous clients, so it goes to {upstream}")
         }
-        "vary-miss" => &format!("only other variants are cached, so it goes to {upstream}"),
+        "vary-miss" => &format!(
+            "cached only for other values of {}. Visitors who send those get the cached response, \
+             but this request goes to {upstream}",
+            name_varying_headers(&explanation.stored)
+        ),
         "stale" => &format!("expired, so it goes to {upstream}"),
         "partial" => &format!("only some ranges are cached, so it goes to {upstream}"),
         "request" => &format!("the request's Cache-Control sends it to {upstream}"),
@@ -67,14 +77,31 @@ fn describe_bypass(explanation: &Explanation) -> String {
     }
 }
 
-/// Describes the reason token from the `detail` of `Cache-Status`.
-pub fn describe_uncached(reason: &str, rules: &[MatchingRule]) -> String {
-    let bypassing = rules.iter().filter(|rule| find_bypass(rule) == Some(true));
+/// The headers in `Vary`. The edge converts between codings, so that one comes only alone.
+fn name_varying_headers(stored: &[StoredVariant]) -> String {
+    let names = stored.iter().flat_map(|variant| variant.vary.split(',')).map(str::trim);
+    let mut names = BTreeSet::from_iter(names.filter(|name| !name.is_empty()));
+    if names.len() > 1 {
+        names.retain(|name| !name.eq_ignore_ascii_case("accept-encoding"));
+    }
+    if names.is_empty() {
+        return "its request headers".to_owned();
+    }
+    format!("{} (Vary)", Vec::from_iter(names).join(" or "))
+}
+
+/// Why the last response was not cached, if the edge remembers one.
+pub fn describe_uncached(explanation: &Explanation) -> Option<String> {
+    let NotStored { reason, header, .. } = explanation.not_stored.as_ref()?;
+    if let Some(header) = header {
+        return Some(format!("it has {header}: {reason}"));
+    }
+    let bypassing = explanation.rules.iter().filter(|rule| find_bypass(rule) == Some(true));
     let names: Vec<_> = bypassing.map(|rule| rule.name.as_str()).collect();
     if reason == "rule" && !names.is_empty() {
-        return format!("the rule {} has bypass", names.join(" or "));
+        return Some(format!("the rule {} has bypass", names.join(" or ")));
     }
-    explain_reason(reason)
+    Some(explain_reason(reason))
 }
 
 /// The value of `bypass` in a rule, from the edge's description of its effects.

@@ -71,7 +71,21 @@ struct Group<'v> {
 struct PageLoss<'v> {
     /// `None`: it survives everywhere.
     reason: Option<Reason>,
-    regions: Vec<&'v str>,
+    regions: BTreeMap<Reason, BTreeSet<&'v str>>,
+}
+
+impl PageLoss<'_> {
+    /// Names the regions of each reason, if there are several.
+    fn summarize_reasons(&self) -> Option<String> {
+        let sentences = self.regions.iter().map(|(reason, regions)| {
+            let sentence = summarize_failure(reason, None);
+            if self.regions.len() == 1 {
+                return sentence;
+            }
+            format!("In {}: {sentence}", Vec::from_iter(regions.iter().copied()).join(", "))
+        });
+        sentences.reduce(|all, next| format!("{all} {next}"))
+    }
 }
 
 /// The sums over all edges.
@@ -168,18 +182,18 @@ impl<'v> Totals<'v> {
         if page.reason.as_ref().is_none_or(Reason::is_unknown) {
             page.reason = Some(reason.clone());
         }
-        page.regions.push(region);
+        page.regions.entry(reason.clone()).or_default().insert(region);
     }
 
     fn list_pages(&self) -> Vec<PageRow> {
         let mut pages = Vec::from_iter(&self.pages);
         pages.sort_unstable_by_key(|(url, _)| **url);
-        let build_row = |(url, PageLoss { reason, regions }): (&&str, &PageLoss<'_>)| PageRow {
+        let build_row = |(url, loss): (&&str, &PageLoss<'_>)| PageRow {
             url: (*url).to_owned(),
-            survives: reason.is_none(),
-            is_unknown: reason.as_ref().is_some_and(Reason::is_unknown),
-            regions: regions.iter().copied().map(str::to_owned).collect(),
-            summary: reason.as_ref().map(|reason| summarize_failure(reason, None)),
+            survives: loss.reason.is_none(),
+            is_unknown: loss.reason.as_ref().is_some_and(Reason::is_unknown),
+            regions: loss.regions.values().flatten().copied().map(str::to_owned).collect(),
+            summary: loss.summarize_reasons(),
         };
         pages.into_iter().map(build_row).collect()
     }

@@ -41,6 +41,31 @@ pub struct Findings {
     pub(super) unvisited_hosts: Vec<String>,
 }
 
+impl Findings {
+    /// Adds the findings for other URLs, or for other headers.
+    pub fn merge(&mut self, other: Self) {
+        for edge in other.edges {
+            let Some(own) = self.edges.iter_mut().find(|own| own.name == edge.name) else {
+                self.edges.push(edge);
+                continue;
+            };
+            own.list.requests += edge.list.requests;
+            own.list.urls.extend(edge.list.urls);
+            own.verdicts.extend(edge.verdicts);
+            own.pages.extend(edge.pages);
+            own.assets.extend(edge.assets);
+        }
+        self.unreachable.extend(other.unreachable);
+        self.unreachable.sort_by(|one, other| one.edge.cmp(&other.edge));
+        self.unreachable.dedup_by(|one, other| one.edge == other.edge);
+        self.edges.retain(|edge| self.unreachable.iter().all(|failed| failed.edge != edge.name));
+        self.unchecked_shields.extend(other.unchecked_shields);
+        self.unvisited_hosts.extend(other.unvisited_hosts);
+        self.unvisited_hosts.sort();
+        self.unvisited_hosts.dedup();
+    }
+}
+
 /// The verdicts of one edge, combined with those of owners, shields and siblings.
 #[derive(Debug)]
 pub(super) struct EdgeFindings {
@@ -69,7 +94,9 @@ pub async fn survey_edges<A: EdgeApi>(edges: &[Edge<A>], options: &Options) -> F
     let site = options.site.clone();
     let headers = options.headers.clone();
     let any_query = options.urls.is_none();
-    let query = OutageQuery { site, headers, any_query, ..OutageQuery::default() };
+    let is_cookie = |line: &String| line.to_ascii_lowercase().starts_with("cookie:");
+    let any_cookie = options.is_visit && !headers.iter().any(is_cookie);
+    let query = OutageQuery { site, headers, any_query, any_cookie, ..OutageQuery::default() };
     // Even without rows, this finds an unknown site, and dead edges that get none of the URLs.
     let rows = if any_query { MAX_TOP_ROWS } else { 0 };
     let top_lists = survey
@@ -96,7 +123,10 @@ pub async fn survey_edges<A: EdgeApi>(edges: &[Edge<A>], options: &Options) -> F
     }
     survey.follow_requests(&mut verdicts, &query, steering).await;
     survey.follow_redirects(&mut verdicts, &query, steering).await;
-    let urls = verdicts.iter().map(|all| list_pages(all)).collect();
+    let urls = verdicts
+        .iter()
+        .map(|all| if options.is_visit { Vec::new() } else { list_pages(all) })
+        .collect();
     let with_assets = OutageQuery { assets: true, ..query.clone() };
     let mut pages = survey.query_edges(urls, &with_assets).await;
     survey.follow_requests(&mut pages, &with_assets, steering).await;

@@ -38,6 +38,7 @@ fn add_totals(sum: &mut Totals, more: &Totals) {
     sum.local += more.local;
     sum.errors += more.errors;
     sum.miss_micros += more.miss_micros;
+    sum.origin_requests += more.origin_requests;
     for (cause, requests) in &more.causes {
         *sum.causes.entry(*cause).or_default() += requests;
     }

@@ -53,11 +53,15 @@ pub(super) async fn run(name: DemoName, url: &str, args: &DemoArgs) -> Result<()
             "--after and --max-time must be at most {MAX_DURATION}"
         )));
     }
-    let target = Target::new(url, site_args)?;
+    let target = Target::new(url, site_args, &args.visit)?;
     let mut cdn = Cdn::start(&target, setup).await?;
+    let urls = match target.recorded.len() {
+        0 => format!("up to {} pages of {} and their assets", site_args.max_pages, target.server),
+        count => format!("the {count} URLs of the visit from {}", target.server),
+    };
     print_step(&format!(
-        "[warm] Requesting up to {} pages of {} and their assets through a local edge, at most {} per second.",
-        site_args.max_pages, target.server, site_args.rate
+        "[warm] Requesting {urls} through a local edge, at most {} per second.",
+        site_args.rate
     ));
     let (crawl, interval) = warm_cache(&cdn, &target, site_args).await?;
     if setup == Setup::Protected {

@@ -108,7 +108,10 @@ fn format_served(report: &Report, args: &OutageArgs) -> String {
     }
     let pages = format_count(report.pages.checked as u64, "page");
     let has_several = report.pages.regions.iter().filter(|row| row.share.is_some()).count() > 1;
-    let has_top_lists = args.sitemap.is_none() && args.trace.is_none() && args.urls.is_empty();
+    let has_top_lists = args.sitemap.is_none()
+        && args.trace.is_none()
+        && args.urls.is_empty()
+        && args.visit.visits.is_empty();
     let place = match (has_several, has_top_lists) {
         (false, _) => "",
         (true, false) => " by every region",
@@ -256,7 +259,11 @@ pub(super) fn list_caveats(report: &Report, args: &OutageArgs) -> Vec<String> {
     if !report.sites_in_outage.is_empty() {
         lines.push("If the origin is back, request an uncached page, and check again.".to_owned());
     }
-    for name in report.varies_by.iter().filter(|_| args.headers.is_empty()) {
+    for name in report
+        .varies_by
+        .iter()
+        .filter(|_| args.visit.headers.is_empty() && args.visit.visits.is_empty())
+    {
         lines.push(format!(
             "Some responses vary by {name}, and fail for other values: try --header '{name}: VALUE'."
         ));

@@ -1,11 +1,11 @@
-//! `meridian seed --crawl`: finds the URLs to seed, by requesting the site as a guest.
+//! `meridian seed --crawl` and `--visit`: finds the URLs to seed, by requesting the site as a guest.
 //!
 //! # Invariants
-//! - It sends only GETs without cookies or tokens, and only for the hosts of the given URLs.
+//! - It sends only GETs, with no cookie but those of `--header`, and only for the hosts of the given URLs.
 //! - It connects to an edge. Only an `https` URL is requested at its own address, where its
 //!   certificate is served.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use meridian_control_wire::edge_status::EdgeStatus;
 use meridian_control_wire::seed::{SeedUrl, Seeds};
 use meridian_edge::decode_bytes;
+use meridian_edge_base::message::header_line::{format_headers, is_seed_header};
 use meridian_load::crawl::{Crawl, FetchResult, MAX_BODY, Resource, Response, extract_path};
 use meridian_origin_release::references::Syntax;
 use meridian_report::client::Client;
@@ -29,6 +30,7 @@ use crate::commands::seed::retry::with_retries;
 use crate::commands::seed::target::{SeedTarget, SeededEdge};
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
+use crate::visit::Visitors;
 
 /// Timeout of one request. Longer than the default origin timeouts, whose errors say more.
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -40,6 +42,7 @@ const FAVICON: &str = "/favicon.ico";
 /// The cacheable or, for an outage, the public pages and assets that `starts` lead to, or else `/`.
 pub(super) async fn crawl_sites(
     starts: &[SeedUrl],
+    headers: &HeaderMap,
     args: &SeedArgs,
     target: &SeedTarget,
 ) -> Result<Vec<SeedUrl>, CommandError> {
@@ -67,22 +70,77 @@ pub(super) async fn crawl_sites(
     let mut urls = Vec::new();
     for (prefix, starts) in sites {
         let Some((first, others)) = starts.split_first() else { continue };
-        let origin = first.origin().ascii_serialization();
-        let address = if first.scheme() == "https" { &origin } else { edge };
-        let client = Client::for_site(address, args.ca.as_deref())?;
+        let guest = Guest::connect(first, edge, args)?;
         let mut pages = Vec::from_iter(others.iter().map(extract_path));
         if args.for_outage.is_some() && first.path() == "/" {
             pages.extend(list_popular_pages(&edges, first).await);
         }
-        let mut crawl = crawl_site(client, first, pages, args).await?;
+        let mut crawl = crawl_site(&guest, headers, first, pages, args).await?;
         urls.extend(select_urls(&mut crawl, &prefix, args.for_outage.is_some()));
         crawl.list_notes().iter().for_each(|note| print_notice(note));
     }
+    refuse_empty(urls, "crawl")
+}
+
+fn refuse_empty(urls: Vec<SeedUrl>, source: &str) -> Result<Vec<SeedUrl>, CommandError> {
     if urls.is_empty() {
-        let text = "the crawl found nothing that may be cached: `meridian tune` writes rules";
-        return Err(CommandError::Failed(text.to_owned()));
+        let text =
+            format!("the {source} found nothing that may be cached: `meridian tune` writes rules");
+        return Err(CommandError::Failed(text));
     }
     Ok(urls)
+}
+
+/// Like [`crawl_sites`] for the requests of recorded visits. Each URL has its headers.
+pub(super) async fn probe_visits(
+    visitors: &mut Visitors,
+    args: &SeedArgs,
+    target: &SeedTarget,
+) -> Result<Vec<SeedUrl>, CommandError> {
+    let edges = target.list_edges(&args.regions).await?;
+    let Some(edge) = edges.first() else { return Ok(Vec::new()) };
+    let admins = Vec::from_iter(edges.iter().map(|edge| edge.admin.clone()));
+    let listed = visitors.find_listed_site(&admins).await?;
+    let prefix = listed.map(|site| site.origin().ascii_serialization()).unwrap_or_default();
+    let site =
+        if prefix.is_empty() { find_default_site(target, edge).await } else { prefix.clone() };
+    visitors.move_to_site(&site);
+    let site =
+        Url::parse(&site).map_err(|error| CommandError::Failed(format!("{site}: {error}")))?;
+    wait_for_repeated_purge(&target.api).await?;
+    let guest = Guest::connect(&site, &edge.address.url, args)?;
+    let mut crawl = Crawl::new(&site, "");
+    let mut known = BTreeSet::new();
+    let mut urls = Vec::new();
+    for request in visitors.list_requests() {
+        let recorded = visitors.merge_headers(request);
+        let allowed = recorded.iter().filter(|(name, _)| is_seed_header(name));
+        let headers =
+            HeaderMap::from_iter(allowed.map(|(name, value)| (name.clone(), value.clone())));
+        let lines = format_headers(&headers);
+        // These say how a visitor got to a page, and would repeat it.
+        let is_steady = |line: &&String| {
+            !["sec-fetch-site:", "sec-fetch-user:"].iter().any(|it| line.starts_with(it))
+        };
+        let steady = Vec::from_iter(lines.iter().filter(is_steady).cloned());
+        if !known.insert((request.target.as_str(), steady)) {
+            continue;
+        }
+        crawl
+            .visit_url(request.target.to_string(), async |path| guest.fetch(path, &headers).await)
+            .await;
+        for url in select_urls(&mut crawl, &prefix, args.for_outage.is_some()) {
+            let is_start = url.is_start && known.len() == 1;
+            urls.push(
+                SeedUrl { is_start, ..url }
+                    .with_headers(lines.clone())
+                    .map_err(CommandError::Usage)?,
+            );
+        }
+    }
+    guest.progress.finish_and_clear();
+    crawl.list_notes().iter().for_each(|note| print_notice(note));
+    refuse_empty(urls, "visit")
 }
 
 /// The scheme and host that a path stands for.
@@ -107,29 +165,50 @@ async fn wait_for_repeated_purge(control: &Client) -> Result<(), CommandError> {
     Ok(())
 }
 
-async fn crawl_site(
+/// Requests one site, at the rate of the seed.
+struct Guest {
     client: Client,
+    interval: Duration,
+    progress: ProgressBar,
+}
+
+impl Guest {
+    /// `edge` is the URL of the listener for a `site` without HTTPS.
+    fn connect(site: &Url, edge: &str, args: &SeedArgs) -> Result<Self, CommandError> {
+        let origin = site.origin().ascii_serialization();
+        let address = if site.scheme() == "https" { &origin } else { edge };
+        let client = Client::for_site(address, args.ca.as_deref())?;
+        let client = client.with_host(site.authority()).with_timeout(TIMEOUT);
+        let client = client.with_max_size(MAX_BODY.to_usize()).with_keep_alive(1);
+        let interval =
+            args.rate.map(|rate| Duration::from_secs_f64(1.0 / rate)).unwrap_or_default();
+        let progress = ProgressBar::no_length();
+        if let Ok(style) = ProgressStyle::with_template("{human_pos} URLs  {wide_msg}") {
+            progress.set_style(style);
+        }
+        Ok(Self { client, interval, progress })
+    }
+
+    async fn fetch(&self, path: &str, headers: &HeaderMap) -> FetchResult {
+        self.progress.set_message(path.to_owned());
+        let next_turn = Instant::now() + self.interval;
+        let result = fetch_as_guest(&self.client, path, headers).await;
+        self.progress.inc(1);
+        if !self.interval.is_zero() && !result.as_ref().is_ok_and(is_hit) {
+            sleep_until(next_turn).await;
+        }
+        result
+    }
+}
+
+async fn crawl_site(
+    guest: &Guest,
+    headers: &HeaderMap,
     first: &Url,
     pages: Vec<String>,
     args: &SeedArgs,
 ) -> Result<Crawl, CommandError> {
-    let client = client.with_host(first.authority()).with_timeout(TIMEOUT);
-    let client = client.with_max_size(MAX_BODY.to_usize()).with_keep_alive(1);
-    let interval = args.rate.map(|rate| Duration::from_secs_f64(1.0 / rate)).unwrap_or_default();
-    let progress = ProgressBar::no_length();
-    if let Ok(style) = ProgressStyle::with_template("{human_pos} URLs  {wide_msg}") {
-        progress.set_style(style);
-    }
-    let fetch = async |path: &str| {
-        progress.set_message(path.to_owned());
-        let next_turn = Instant::now() + interval;
-        let result = fetch_as_guest(&client, path).await;
-        progress.inc(1);
-        if !interval.is_zero() && !result.as_ref().is_ok_and(is_hit) {
-            sleep_until(next_turn).await;
-        }
-        result
-    };
+    let fetch = async |path: &str| guest.fetch(path, headers).await;
     print_notice(&format!("crawling up to {} pages from {first}", args.max_pages));
     let mut crawl = Crawl::new(first, "");
     if args.for_outage.is_some() {
@@ -143,7 +222,7 @@ async fn crawl_site(
     })?;
     crawl.visit_page(FAVICON.to_owned(), &fetch).await;
     crawl.follow_links(args.max_pages, &fetch).await;
-    progress.finish_and_clear();
+    guest.progress.finish_and_clear();
     Ok(crawl)
 }
 
@@ -162,12 +241,13 @@ pub(crate) fn decode_response(mut response: Response) -> FetchResult {
     Ok(response)
 }
 
-async fn fetch_as_guest(client: &Client, path: &str) -> FetchResult {
+async fn fetch_as_guest(client: &Client, path: &str, named: &HeaderMap) -> FetchResult {
     let agent = concat!("meridian/", env!("CARGO_PKG_VERSION"), " (seed)");
-    let headers = HeaderMap::from_iter([
+    let mut headers = HeaderMap::from_iter([
         (USER_AGENT, HeaderValue::from_static(agent)),
         (ACCEPT, HeaderValue::from_static("text/html,*/*;q=0.8")),
     ]);
+    headers.extend(named.clone());
     match client.exchange(Method::GET, path, &headers, Bytes::new()).await {
         Ok((status, headers, body)) => decode_response(Response { status, headers, body }),
         Err(ClientError::Url { .. }) => Err("the URL is invalid".to_owned()),

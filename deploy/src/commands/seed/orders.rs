@@ -71,7 +71,7 @@ fn split_order(seed: SeedOrder, urls: usize, size: usize) -> Result<Vec<SeedOrde
     let mut orders = vec![template.clone()];
     let mut length = overhead;
     for url in seed.urls {
-        let url_len = serde_json::to_vec(&url).map_or(0, |json| json.len()) + 1; // with a comma
+        let url_len = url.measure_json() + 1; // with a comma
         if let Some(last) = orders.last_mut()
             && (last.urls.is_empty() || last.urls.len() < urls && length + url_len <= size)
         {

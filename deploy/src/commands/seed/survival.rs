@@ -56,6 +56,10 @@ pub(super) async fn check_survival(
     failures: &[SeedFailure],
     for_outage: HumanDuration,
 ) -> Result<Survival, String> {
+    // A visit may have a URL with several sets of headers, and all get the same copy.
+    let mut urls = urls.to_vec();
+    urls.dedup_by(|one, other| one.url == other.url);
+    let urls = &urls;
     let edges = try_join_all(edges.iter().map(|edge| fetch_verdicts(edge, urls))).await?;
     let without_disk = edges.iter().filter(|edge| !edge.has_disk).map(|edge| edge.name.clone());
     let mut survival = Survival {

@@ -1,9 +1,12 @@
 //! `meridian site test`: asserts how a site file caches an application.
 //!
-//! [`file`](mod@file) the format of tests · [`edge`] the edge that runs them · [`steps`] their execution · [`report`] the results
+//! [`file`](mod@file) the format of tests · [`edge`] the edge that runs them, or else the [`live`] cluster ·
+//! [`client`] their requests · [`steps`] their execution · [`report`] the results
 
+mod client;
 pub(crate) mod edge;
 mod file;
+mod live;
 mod report;
 mod steps;
 
@@ -20,14 +23,25 @@ use serde_json::json;
 
 use crate::cli::site::SiteTestArgs;
 use crate::commands::site::test::edge::TestEdge;
-use crate::commands::site::test::file::TestFile;
+use crate::commands::site::test::file::{Test, TestFile, find_line};
+use crate::commands::site::test::live::LiveCdn;
 use crate::commands::site::test::report::{Report, TestResult};
+use crate::commands::site::test::steps::{Cdn, run_test};
 use crate::error::CommandError;
 use crate::output::{Format, write_file, write_result, write_text};
 
 const MAX_FILE_SIZE: u64 = 1 << 20;
 
+/// What the tests of a file are about.
+enum Subject {
+    Site(Box<Site>),
+    Cluster(Box<LiveCdn>),
+}
+
 pub(super) async fn run_tests(args: &SiteTestArgs) -> Result<(), CommandError> {
+    if args.target.control.is_some() && !args.live {
+        return Err(CommandError::Usage("--control needs --live".to_owned()));
+    }
     let (name, text) = match (&args.tests, args.preset) {
         (Some(path), _) => {
             let unreadable = |error| CommandError::Usage(format!("{}: {error}", path.display()));
@@ -43,13 +57,30 @@ pub(super) async fn run_tests(args: &SiteTestArgs) -> Result<(), CommandError> {
     };
     let file =
         TestFile::parse(&text).map_err(|rule| CommandError::Usage(format!("{name}: {rule}")))?;
-    let site = read_site(args)?;
+    let live = if args.live { Some(LiveCdn::connect(args).await?) } else { None };
+    for test in &file.test {
+        check_test(test.get_ref(), live.as_ref()).map_err(|(offset, rule)| {
+            let line = find_line(&text, offset.unwrap_or(test.span().start));
+            CommandError::Usage(format!("{name}: {rule} (line {line})"))
+        })?;
+    }
+    let subject = match live {
+        Some(live) => Subject::Cluster(Box::new(live)),
+        None => Subject::Site(Box::new(read_site(args)?)),
+    };
+    let dir = args.tests.as_deref().unwrap_or(Path::new("")).with_file_name(".");
     let mut tests = Vec::new();
     for test in &file.test {
         let started_at = sys::now();
-        let edge = TestEdge::start(&site, args.host.as_deref())?;
-        let failure = steps::run_test(&edge, test.get_ref()).await.err();
-        edge.stop().await?;
+        let failure = match &subject {
+            Subject::Cluster(live) => run_test(Cdn::Live(live), test.get_ref(), &dir).await.err(),
+            Subject::Site(site) => {
+                let edge = TestEdge::start_with(site, args.host.as_deref(), |_config| {})?;
+                let failure = run_test(Cdn::Private(&edge), test.get_ref(), &dir).await.err();
+                edge.stop().await?;
+                failure
+            }
+        };
         let failure = failure.map(|failure| failure.locate(&text, test.span().start));
         let seconds = sys::now().saturating_duration_since(started_at).as_secs_f64();
         tests.push(TestResult { name: test.get_ref().name.clone(), seconds, failure });
@@ -58,12 +89,21 @@ pub(super) async fn run_tests(args: &SiteTestArgs) -> Result<(), CommandError> {
     if let Some(path) = &args.junit {
         write_file(path, &report.format_junit())?;
     }
-    write_result(&report, Format::from_flag(args.json), Report::format_text)?;
+    write_result(&report, Format::from_flag(args.target.json), Report::format_text)?;
     match report.failed {
         0 => Ok(()),
         failed => {
             Err(CommandError::Failed(format!("{failed} of {} tests failed", report.tests.len())))
         }
+    }
+}
+
+/// An error has the byte offset of its step, and the rule.
+fn check_test(test: &Test, live: Option<&LiveCdn>) -> Result<(), (Option<usize>, String)> {
+    match (live, test.find_regional_step()) {
+        (Some(live), _) => live.check_test(test),
+        (None, Some(offset)) => Err((Some(offset), "region needs --live".to_owned())),
+        (None, None) => Ok(()),
     }
 }
 

@@ -92,6 +92,11 @@ fn add_headline(text: &mut ReportText, report: &Report) {
     let share = format_share(report.hit_ratio);
     let requests = format_count(report.requests, "request");
     text.add_prose(&format!("{share} of {requests} were cache hits ({subject}, since {since})."));
+    let origin = format_count(report.origin_requests, "request");
+    text.add_prose(&format!(
+        "The origin got {origin}, so it was spared {}.",
+        format_share(report.spared)
+    ));
     if report.site.is_none() {
         let sites = Vec::from_iter(report.list_busy_sites().into_iter().take(MAX_NAMES));
         text.add_prose(&format!("For advice, name a site: {}", sites.join(", ")));

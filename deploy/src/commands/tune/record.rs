@@ -4,11 +4,14 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use http::header::{CONTENT_TYPE, HOST, RANGE};
+use http::{HeaderValue, Method, StatusCode};
 use indicatif::ProgressBar;
 use meridian_config::edge::Site;
 use meridian_config::load::parse_site;
 use meridian_config::network_set::NetworkSet;
 use meridian_edge::recording::{Exchange, Recorder};
+use meridian_edge_base::message::secret_parameters::has_secret_parameter;
 use tokio::time::{sleep, timeout};
 
 use crate::commands::run::check_addr_free;
@@ -18,6 +21,8 @@ use crate::commands::up::web_server::WebServer;
 use crate::error::CommandError;
 use crate::numbers::format_count;
 use crate::output::{print_notice, write_text};
+use crate::visit::har::{Header, NewEntry, format_file};
+use crate::visit::select::is_kept_header;
 
 /// Max size of the recorded requests: about 20,000 of a browser. Later ones are only passed on.
 const MAX_SIZE: usize = 16 << 20;
@@ -110,4 +115,38 @@ pub(super) async fn record_visit(
     print_notice(&format!("Recorded {}{limit}.", visit.format_length()));
     visit.exchanges.sort_by_key(|exchange| exchange.at.mono);
     Ok(visit.exchanges)
+}
+
+/// The GETs and HEADs of `visit` as a HAR file, without credentials. `edge` is where it was made.
+pub(super) fn format_visit(visit: &[Exchange], edge: SocketAddr) -> String {
+    let is_saved = |exchange: &&Exchange| {
+        matches!(exchange.method, Method::GET | Method::HEAD)
+            && !has_secret_parameter(&exchange.target)
+    };
+    let read_text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
+    let entries = visit.iter().filter(is_saved).map(|exchange| {
+        let request = exchange.request_headers();
+        let host = request.get(HOST).map_or_else(|| edge.to_string(), read_text);
+        let kept = request.iter().filter(|(name, _)| is_kept_header(name));
+        let status = match (exchange.is_inferred, request.contains_key(RANGE)) {
+            (true, true) => StatusCode::PARTIAL_CONTENT,
+            (true, false) => StatusCode::NOT_MODIFIED,
+            (false, _) => exchange.status,
+        };
+        NewEntry {
+            started_at: humantime::format_rfc3339_millis(exchange.at.wall).to_string(),
+            method: exchange.method.to_string(),
+            url: format!("http://{host}{}", exchange.target),
+            headers: kept
+                .map(|(name, value)| Header { name: name.to_string(), value: read_text(value) })
+                .collect(),
+            status: status.as_u16(),
+            content_type: exchange
+                .response_headers()
+                .get(CONTENT_TYPE)
+                .map(read_text)
+                .unwrap_or_default(),
+        }
+    });
+    format_file(entries)
 }

@@ -64,7 +64,7 @@ const DISK: &str = "disk";
 const CACHE_ID_FILE: &str = "site-on-disk";
 
 /// Validity of node certificates. They are reissued at each start, and must outlast any run.
-const CERT_LIFETIME: Duration = Duration::from_secs(5 * 365 * 86_400);
+const CERT_LIFETIME: Duration = Duration::from_hours(5 * 365 * 24);
 
 /// Random bytes in a secret.
 const TOKEN_BYTES: usize = 32;
@@ -167,6 +167,11 @@ impl ClusterDir {
     /// The configuration file of a node.
     pub(crate) fn node_file(&self, node: &NodeName) -> PathBuf {
         locate_node_file(&self.path, node)
+    }
+
+    /// The output of a detached `up`.
+    pub(crate) fn own_log_file(&self) -> PathBuf {
+        self.path.join(LOG).join("up.log")
     }
 
     /// The log file of a node.

@@ -108,6 +108,8 @@ pub(crate) struct Options {
     pub(crate) region_cache: Option<bool>,
     /// The output format.
     pub(crate) format: Format,
+    /// It runs in the background.
+    pub(crate) is_detached: bool,
 }
 
 /// How nodes reach each other.
@@ -241,6 +243,7 @@ impl Options {
             level: args.log.level(),
             access_log: parse_access_log(args)?,
             format: Format::from_flag(args.json),
+            is_detached: args.detached,
         })
     }
 

@@ -41,10 +41,15 @@ pub(crate) fn format_summary(
     let steps = steps.map(|(command, purpose)| {
         format!("  meridian {:<width$}  {purpose}\n", format!("{command}{flag}"))
     });
+    let (stop, next) = if options.is_detached {
+        (format!("To stop it, run `meridian stop{flag}`."), "Next")
+    } else {
+        ("Press Ctrl-C to stop.".to_owned(), "Next, in another terminal")
+    };
     format!(
         "Site     {site}/\n{}{}Serving  {content}\n\n\
-         Ready after {:.1} s, with {} in {}. Press Ctrl-C to stop.\n\n\
-         Next, in another terminal:\n{}",
+         Ready after {:.1} s, with {} in {}. {stop}\n\n\
+         {next}:\n{}",
         https.unwrap_or_default(),
         console.unwrap_or_default(),
         elapsed.as_secs_f64(),

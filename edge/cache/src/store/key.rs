@@ -37,6 +37,9 @@ const FUNCTION_LABEL: &str = ";function=";
 /// Precedes the `X-Forwarded-Host` of the fetch, if that is not the usual one.
 const HOST_LABEL: &str = ";host=";
 
+/// Precedes the name of each of `key_cookies`, which its values follow.
+pub const COOKIE_LABEL: &str = ";cookie=";
+
 /// Starts that part for an entry of the Cache API.
 pub const CACHE_API_PREFIX: &str = "cache-";
 
@@ -97,6 +100,23 @@ pub fn find_cache_api_site(key: &str) -> Option<&str> {
     let label_start = scheme.bytes().rposition(|byte| byte == b';')?;
     let part = scheme.get(label_start..)?.strip_prefix(FUNCTION_LABEL)?;
     part.starts_with(CACHE_API_PREFIX).then_some(site)
+}
+
+/// `key` without the values of its cookies, and the names of those that have a value. `None`: no
+/// cookie is part of it.
+pub fn remove_cookie_values(key: &str) -> Option<(String, Vec<&str>)> {
+    let (site, rest) = split_at_space(key);
+    let (labels, url) = split_at_space(rest);
+    let (start, cookies) = labels.split_once(COOKIE_LABEL)?;
+    let mut plain = format!("{site} {start}");
+    let mut names = Vec::new();
+    for part in cookies.split(COOKIE_LABEL) {
+        let (cookie, later_labels) = part.split_at(part.find(';').unwrap_or(part.len()));
+        names.extend(cookie.split_once('=').map(|(name, _)| name));
+        plain.push_str(later_labels);
+    }
+    plain.extend([" ", url]);
+    Some((plain, names))
 }
 
 /// The client scheme of a key.

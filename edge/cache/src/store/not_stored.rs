@@ -10,6 +10,7 @@ use foldhash::fast::RandomState;
 use http::StatusCode;
 use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::storable::NotStored;
+use meridian_edge_semantics::targeted::DirectiveSource;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -22,6 +23,8 @@ const MAX_KEYS: usize = 14_336;
 #[derive(Debug, Clone)]
 pub struct NotStoredEntry {
     pub reason: NotStored,
+    /// The header whose directives applied, if `status` is known.
+    pub source: Option<DirectiveSource>,
     pub at: Instant,
     /// The response status, if the head was the reason.
     pub status: Option<StatusCode>,
@@ -48,6 +51,7 @@ impl NotStoredLog {
     pub fn record_reason(&self, key: &CacheKey, reason: NotStored, at: Instant) {
         let entry = NotStoredEntry {
             reason,
+            source: None,
             at,
             status: None,
             kind: None,

@@ -44,6 +44,11 @@ impl Store {
         })
     }
 
+    /// A newer response for `key` could not be stored, so the removal no longer explains its absence.
+    pub fn forget_removal(&self, key: &str) {
+        self.history.forget(key.as_bytes());
+    }
+
     /// Sets the capacity, and the additional limit for pinned responses.
     pub fn resize(&self, capacity: u64, pinned: u64) {
         self.pins.set_max_bytes(pinned);

@@ -13,7 +13,7 @@ fn a_folder_keeps_its_identity_and_knows_how_the_last_process_ended() {
     let folder = tempfile::tempdir().unwrap();
     let options = options(&folder.path().join("a/b"));
     let first = CacheDir::open(&options, "edge", BOOT).unwrap();
-    assert!(first.closed_cleanly() && first.is_same_boot() && first.aside_path().is_none());
+    assert!(first.closed_cleanly() && first.is_same_boot());
     let (id, seed) = (first.id(), first.seed());
     assert_eq!(first.starts(), 1);
     assert!(matches!(CacheDir::open(&options, "edge", BOOT), Err(OpenError::InUse(_))));
@@ -83,7 +83,7 @@ fn folders_of_others_are_set_aside_whole() {
         change();
         let opened = CacheDir::open(&options, "other", BOOT).unwrap();
         let aside = folder.path().join(format!("aside-{}", n + 1));
-        assert_eq!((opened.aside_path(), opened.starts()), (Some(&*aside), 1), "{what}");
+        assert_eq!((aside.is_dir(), opened.starts()), (true, 1), "{what}");
     }
     assert!(!folder.path().join("1.segment").exists() && folder.path().join("notes.txt").exists());
     assert!(folder.path().join("shopping.list").exists());

@@ -40,7 +40,7 @@ fn is_whole(content: &DiskStore, key: &str, lens: &[usize]) -> bool {
 
 fn content(folder: &Path) -> DiskStore {
     let opened = CacheDir::open(&options(folder), "golden", BOOT).unwrap();
-    assert_eq!(opened.aside_path(), None);
+    assert!(!folder.join("aside-1").exists());
     let content = DiskStore::start(&opened, &options(folder), None).unwrap();
     content.flush();
     content

@@ -75,6 +75,8 @@ pub(crate) struct ClientRequest {
     pub(crate) miss: Mutex<Option<MissDetail>>,
     /// The outcome at the URL's owner, if that has answered the latest fetch.
     pub(crate) owner_outcome: Mutex<Option<Outcome>>,
+    /// A shield has answered the latest fetch from its cache.
+    pub(crate) is_shield_hit: AtomicBool,
     /// An upstream may be processing the request: it has left the queue, and has not failed.
     pub(crate) is_sent: AtomicBool,
     /// It has outlived its client, and is already counted as abandoned.
@@ -131,6 +133,7 @@ impl ClientRequest {
             login,
             miss: Mutex::default(),
             owner_outcome: Mutex::default(),
+            is_shield_hit: AtomicBool::default(),
             is_sent: AtomicBool::new(false),
             is_abandoned: AtomicBool::new(false),
             shadow: extensions.remove(),
@@ -162,6 +165,7 @@ impl ClientRequest {
             login: None,
             miss: Mutex::default(),
             owner_outcome: Mutex::default(),
+            is_shield_hit: AtomicBool::default(),
             is_sent: AtomicBool::new(false),
             is_abandoned: AtomicBool::new(false),
             shadow: None,

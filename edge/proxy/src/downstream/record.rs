@@ -30,7 +30,7 @@ pub(crate) struct RequestRecord {
     /// The response was already counted, except for its bytes.
     is_done: bool,
     /// The response goes to a child edge.
-    pub(crate) is_for_edge: bool,
+    is_for_edge: bool,
     /// The response is stale, in place of an error.
     pub(crate) is_fallback: bool,
     /// `None`: not sent yet, or sent in one write with the last byte.
@@ -172,6 +172,14 @@ impl RequestRecord {
         (self.cause, self.upstream_time) = (cause, upstream_time);
     }
 
+    /// The response goes to a child edge, which counts the request of its client.
+    pub(crate) fn mark_for_edge(&mut self, status: StatusCode) {
+        self.is_for_edge = true;
+        if let (Some(site), Some(outcome)) = (&self.site, self.outcome) {
+            self.meter.record(|| site.count_for_edge(outcome, status.is_server_error()));
+        }
+    }
+
     /// Counts the response before its end: tunnels and event streams last as long as their clients want.
     pub(crate) fn count_now(&mut self) {
         if let Some(RequestStart { clock, at }) = &self.start {
@@ -223,7 +231,10 @@ impl Drop for RequestRecord {
             let counter = if self.is_for_edge { edge_bytes_sent } else { bytes_sent };
             self.meter.add(counter, self.bytes_sent);
         }
-        if let Some(line) = self.line.take() {
+        if let Some(mut line) = self.line.take() {
+            if self.is_for_edge {
+                line.leave_out_of_top_lists();
+            }
             line.finish(&RequestSummary {
                 site: self.site.as_ref().map_or("", |counters| &counters.site),
                 outcome: self.outcome,

@@ -26,6 +26,7 @@ mod upload;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use http::Response;
@@ -156,6 +157,7 @@ async fn try_upstreams(
         order.retain(|upstream| !upstream.is_shield);
     }
     *client.owner_outcome.lock() = None; // of an earlier fetch
+    client.is_shield_hit.store(false, Ordering::Relaxed);
     let mut attempts =
         Attempts { core, site, client, context, purpose, options, is_timed, order, candidates };
     attempts.skip_disagreeing_shields();

@@ -12,7 +12,11 @@ use meridian_edge_cache::store::not_stored::NotStoredEntry;
 use meridian_edge_semantics::cache_control::CacheControl;
 use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::last_resort::is_redirect;
+use meridian_edge_semantics::policy::Policy;
 use meridian_edge_semantics::storable::{NotStored, Obstacle};
+use meridian_edge_semantics::targeted::{
+    CDN_CACHE_CONTROL, DirectiveSource, EffectiveDirectives, SURROGATE_CONTROL,
+};
 use meridian_edge_semantics::time::Now;
 use meridian_edge_upstream::body::UpstreamBody;
 
@@ -71,8 +75,14 @@ fn record_reason(
     received: Now,
 ) {
     let had_cookies = fetch.context.client.headers.contains_key(header::COOKIE);
+    let is_lasting = !matches!(reason.classify(), Obstacle::Transfer | Obstacle::Upstream);
+    let is_for_all = !had_cookies || reason.classify() == Obstacle::NoTtl;
+    if is_lasting && is_for_all && !status.is_server_error() {
+        fetch.context.core.edge.store.forget_removal(fetch.key.as_str());
+    }
     let entry = NotStoredEntry {
         reason,
+        source: find_source(reason, headers, &fetch.context.site.policy),
         at: received.mono,
         status: Some(status),
         kind: Some(ContentKind::from_headers(headers)),
@@ -89,6 +99,23 @@ fn record_reason(
             .map(Arc::from),
     };
     fetch.context.core.edge.not_stored.record(&fetch.key, entry);
+}
+
+/// The header that has forbidden caching, if one has.
+fn find_source(reason: NotStored, headers: &HeaderMap, policy: &Policy) -> Option<DirectiveSource> {
+    if !matches!(reason, NotStored::NoStore | NotStored::Private) {
+        return None;
+    }
+    // Most responses have only this one, and need no parsing.
+    if !headers.contains_key(CDN_CACHE_CONTROL) && !headers.contains_key(SURROGATE_CONTROL) {
+        return Some(DirectiveSource::CacheControl);
+    }
+    match EffectiveDirectives::from_headers(headers, policy).source {
+        DirectiveSource::Surrogate if reason == NotStored::Private => {
+            Some(DirectiveSource::CacheControl)
+        }
+        source => Some(source),
+    }
 }
 
 /// As much of `Location` as reports may show. The redirect of one client may have a secret.

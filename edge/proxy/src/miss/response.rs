@@ -1,6 +1,8 @@
 //! Builds the response that one client of a miss gets: of the result of a fetch, of a cached
 //! response that replaces it, or of an error. `None` always means that it is not for this client.
 
+use std::sync::atomic::Ordering;
+
 use http::{HeaderMap, Response, StatusCode, header};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_cache::purge::epochs::Tags;
@@ -272,6 +274,8 @@ impl Miss<'_> {
             let client = &self.context.client;
             *client.miss.lock() = guest.client.miss.lock().take();
             *client.owner_outcome.lock() = guest.client.owner_outcome.lock().take();
+            let is_shield_hit = guest.client.is_shield_hit.load(Ordering::Relaxed);
+            client.is_shield_hit.store(is_shield_hit, Ordering::Relaxed);
         }
         self.context.rewrite_shared_links(&mut response);
         // `Collapsed` counts as a hit, which a shared failure is not.

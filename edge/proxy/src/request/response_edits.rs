@@ -151,9 +151,10 @@ impl ResponseEdits {
         }
         if let Some(child) = &self.child {
             child.write_response(response);
+            let status = response.status();
             if let Some(record) = &mut response.body_mut().record {
-                record.is_for_edge = true;
-                if let Some(outcome) = record.outcome.filter(|_| child.hop.is_peer()) {
+                record.mark_for_edge(status);
+                if let Some(outcome) = record.outcome {
                     owner::write_outcome(response.headers_mut(), outcome);
                 }
             }

@@ -9,6 +9,7 @@ use meridian_control_wire::seed::{Digest, SeedOutcome, SeedTask};
 use crate::seeding::browser_variants::ACCEPT_PAGE;
 use crate::seeding::outage_copy::seed_outage_copy;
 use crate::seeding::prefetch::{Prefetched, Prefetcher, resolve_seed_url};
+use crate::seeding::seed_headers::add_seed_headers;
 use crate::state::Core;
 
 pub async fn run_task(core: &Arc<Core>, task: &SeedTask) -> SeedOutcome {
@@ -28,15 +29,17 @@ async fn seed_url(core: &Arc<Core>, task: &SeedTask) -> Result<Prefetched, SeedO
         ..Prefetcher::new(core, &site, &target)
     };
     let cached = Prefetcher { refresh_before: task.refresh.then(|| core.mono()), ..fetcher };
+    let with_own = add_seed_headers(&fetcher, headers.clone(), &task.url)?;
     let Some(limit) = task.for_outage_seconds.map(Duration::from_secs) else {
-        return cache_response(&cached, headers, task.url.sha256).await;
+        return cache_response(&cached, with_own, task.url.sha256).await;
     };
-    let seeded = seed_outage_copy(&fetcher, headers.clone(), &task.url, limit).await?;
+    // Every client gets the copy, so it must not be a variant for the headers of the seed.
+    let seeded = seed_outage_copy(&fetcher, headers, &task.url, limit).await?;
     if !seeded.has_ttl {
         return seeded.copy;
     }
     // A file that is too large for a copy still survives as a stale response.
-    let result = cache_response(&cached, headers, task.url.sha256).await;
+    let result = cache_response(&cached, with_own, task.url.sha256).await;
     if seeded.is_too_large { result } else { seeded.copy }
 }
 
@@ -51,7 +54,10 @@ async fn cache_response(
     let again = Prefetcher { refresh_before: Some(core.mono()), ..*fetcher };
     let Some(expected) = expected else {
         // A response that a client has cached stays: it has the format that this client needs.
-        if !first.is_fetched || !fetcher.hides_page(&headers) {
+        if !first.is_fetched
+            || headers.contains_key(header::ACCEPT)
+            || !fetcher.hides_page(&headers)
+        {
             return Ok(first);
         }
         headers.insert(header::ACCEPT, HeaderValue::from_static(ACCEPT_PAGE));

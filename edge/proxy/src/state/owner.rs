@@ -7,6 +7,7 @@
 //! - The edge that a client contacts counts its request, with the owner's outcome. The owner does not.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use http::Response;
@@ -27,7 +28,9 @@ use crate::state::{Core, Edge};
 use crate::traffic::findings::MissDetail;
 use crate::traffic::outcome::Outcome;
 
-/// How the owner served a peer's request.
+/// In place of the cause of a miss.
+const SHIELD_HIT: &str = "shield-hit";
+/// How an owner or a shield served the request of another edge.
 const OUTCOME: HeaderName = HeaderName::from_static("meridian-outcome");
 /// Why the owner missed: the cause, a space and its detail.
 const CAUSE: HeaderName = HeaderName::from_static("meridian-cause");
@@ -55,9 +58,22 @@ pub fn rank_shields<'a>(edge: &Edge, shields: &'a Shields, key: &str) -> Vec<&'a
     ranked
 }
 
-/// Reports to a peer how its request was served.
+/// Reports to another edge how its request was served.
 pub(crate) fn write_outcome(headers: &mut HeaderMap, outcome: Outcome) {
     headers.insert(OUTCOME, HeaderValue::from_static(outcome.as_str()));
+}
+
+/// How another edge has served a request.
+pub(crate) fn read_outcome(headers: &HeaderMap) -> Outcome {
+    let name = headers.get(OUTCOME);
+    let mut outcomes = Outcome::ALL.into_iter();
+    let outcome = outcomes.find(|outcome| name.is_some_and(|name| name == outcome.as_str()));
+    outcome.unwrap_or(Outcome::Forwarded(Fwd::ForOthers))
+}
+
+/// Reports to a peer that a shield had the response.
+pub(crate) fn write_shield_hit(headers: &mut HeaderMap) {
+    headers.insert(CAUSE, HeaderValue::from_static(SHIELD_HIT));
 }
 
 /// Reports to a peer why its request went upstream.
@@ -70,13 +86,13 @@ pub(crate) fn write_cause(headers: &mut HeaderMap, miss: &MissDetail) {
 
 /// Records the report in the owner's response, by which the request of `client` is counted.
 pub(crate) fn record_report(core: &Core, client: &ClientRequest, headers: &HeaderMap) {
-    let read = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let outcome = Outcome::ALL.into_iter().find(|outcome| outcome.as_str() == read(OUTCOME));
-    let outcome = outcome.unwrap_or(Outcome::Forwarded(Fwd::ForOthers));
+    let outcome = read_outcome(headers);
+    let cause = headers.get(CAUSE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    client.is_shield_hit.store(cause == SHIELD_HIT, Ordering::Relaxed);
     let counters = &core.edge.peers.counters;
     core.meters.edge.increment(if outcome.is_hit() { &counters.hits } else { &counters.misses });
     *client.owner_outcome.lock() = Some(outcome);
-    let (name, detail) = read(CAUSE).split_once(' ').unwrap_or((read(CAUSE), ""));
+    let (name, detail) = cause.split_once(' ').unwrap_or((cause, ""));
     // This edge may know more than `First`: it also sees the other queries of a path.
     let cause = Cause::ALL.into_iter().find(|cause| cause.name() == name && *cause != Cause::First);
     *client.miss.lock() = cause.map(|cause| MissDetail::new(cause, detail.to_owned()));

@@ -147,13 +147,22 @@ impl RequestContext {
             );
         }
         let waited = core.mono().saturating_duration_since(client.received_at);
+        let is_shield_hit = client.is_shield_hit.load(Ordering::Relaxed);
         let cause = match outcome {
+            Outcome::Forwarded(_) if is_shield_hit && !response.status().is_server_error() => {
+                if client.is_from_edge() {
+                    owner::write_shield_hit(response.headers_mut());
+                } else if let Some(counters) = core.counters(site) {
+                    counters.shield_hits.fetch_add(1, Ordering::Relaxed);
+                }
+                None
+            }
             Outcome::Forwarded(reason) if client.is_from_peer() => {
                 let miss = choose_cause(site, client, reason, response.status());
                 owner::write_cause(response.headers_mut(), &miss);
                 None
             }
-            Outcome::Forwarded(reason) => {
+            Outcome::Forwarded(reason) if !client.is_from_edge() => {
                 count_miss(core, site, client, reason, response.status(), waited)
             }
             _ => None,
@@ -169,6 +178,7 @@ impl RequestContext {
         let Self { core, site, client, .. } = self;
         core.count_stale(site);
         *client.owner_outcome.lock() = None; // its response is not used
+        client.is_shield_hit.store(false, Ordering::Relaxed);
         *client.miss.lock() = Some(MissDetail::new(Cause::Failed, SERVED_STALE));
         let mut response = self.count_response(Outcome::Forwarded(reason), response);
         if let Some(record) = &mut response.body_mut().record {

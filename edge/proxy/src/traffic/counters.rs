@@ -51,6 +51,13 @@ pub(super) struct WaitingCounts {
     pub(super) older: u32,
 }
 
+#[derive(Debug, Default)]
+struct RequestCounters {
+    requests: AtomicU64,
+    hits: AtomicU64,
+    server_errors: AtomicU64,
+}
+
 /// The counters of one core for one site. Aligned to avoid false sharing.
 #[derive(Debug, Default)]
 #[repr(align(128))]
@@ -68,6 +75,12 @@ pub struct SiteCounters {
     /// Status, size and duration of the responses to clients.
     pub responses: ResponseCounters,
     pub(super) waiting: Mutex<WaitingCounts>,
+    /// The requests among `outcomes` that a shield has got from other edges, which count them too.
+    for_edges: RequestCounters,
+    /// Requests of clients that were forwarded, and that a shield has answered from its cache.
+    pub(crate) shield_hits: AtomicU64,
+    /// Attempts at origins, also for seeds, guest checks and refreshes.
+    pub origin_requests: AtomicU64,
     /// The name of the site, for logs.
     pub(crate) site: Box<str>,
 }
@@ -100,6 +113,32 @@ impl SiteCounters {
         if is_server_error && outcome != Outcome::Responded {
             self.server_errors.fetch_add(1, Ordering::Relaxed);
         }
+    }
+
+    /// Notes that a request which [`Self::count`] has counted came from another edge.
+    pub(crate) fn count_for_edge(&self, outcome: Outcome, is_server_error: bool) {
+        let RequestCounters { requests, hits, server_errors } = &self.for_edges;
+        let is_error = is_server_error && outcome != Outcome::Responded;
+        requests.fetch_add(1, Ordering::Relaxed);
+        hits.fetch_add(outcome.is_hit().into(), Ordering::Relaxed);
+        server_errors.fetch_add(is_error.into(), Ordering::Relaxed);
+    }
+
+    /// Like [`Self::requests`], without those of other edges.
+    pub fn read_client_requests(&self) -> u64 {
+        let for_edges = self.for_edges.requests.load(Ordering::Relaxed);
+        self.requests().saturating_sub(for_edges)
+    }
+
+    /// Like [`Self::hits`], without those of other edges, and with this edge's hits at a shield.
+    pub fn read_client_hits(&self) -> u64 {
+        let for_edges = self.for_edges.hits.load(Ordering::Relaxed);
+        self.hits().saturating_sub(for_edges) + self.shield_hits.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn read_client_errors(&self) -> u64 {
+        let for_edges = self.for_edges.server_errors.load(Ordering::Relaxed);
+        self.server_errors.load(Ordering::Relaxed).saturating_sub(for_edges)
     }
 
     pub(crate) fn count_miss(&self, cause: Cause, micros: u64) {

@@ -22,7 +22,8 @@ const KINDS: usize = ORIGIN_BYTES + 1;
 const ABANDONED: usize = KINDS + ResponseKind::Abandoned as usize;
 const STATUSES: usize = KINDS + ResponseKind::ALL.len();
 const FIRST_BYTE: usize = STATUSES + StatusCodeCounters::LEN;
-const LEN: usize = FIRST_BYTE + BUCKETS;
+const ORIGIN_REQUESTS: usize = FIRST_BYTE + BUCKETS;
+const LEN: usize = ORIGIN_REQUESTS + 1;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TrafficCounts([u64; LEN]);
@@ -41,10 +42,14 @@ impl TrafficCounts {
         sum.add_from(ORIGIN_BYTES, [load(origin_bytes)]);
         for core in cores {
             sum.add_from(CAUSES, Cause::ALL.map(|cause| core.read_cause(cause)));
-            sum.add_from(1, [core.hits(), load(&core.server_errors), load(&core.miss_micros)]);
+            sum.add_from(
+                1,
+                [core.read_client_hits(), core.read_client_errors(), load(&core.miss_micros)],
+            );
+            sum.add_from(ORIGIN_REQUESTS, [load(&core.origin_requests)]);
             // Read last, so that it includes all of the others while requests are being counted.
             // Abandoned requests have no cause, so they are not among these.
-            let requests = core.requests();
+            let requests = core.read_client_requests();
             let abandoned = core.read_outcome(Outcome::Abandoned);
             sum.add_from(0, [requests.saturating_sub(abandoned)]);
             sum.add_from(ABANDONED, [abandoned]);
@@ -111,7 +116,8 @@ impl TrafficCounts {
         let requests = requests.max(answered);
         let causes = causes().filter(|(_, count)| *count > 0).collect();
         let local = requests - answered;
-        Totals { requests, hits, local, causes, errors, miss_micros }
+        let origin_requests = self.0[ORIGIN_REQUESTS];
+        Totals { requests, hits, local, causes, errors, miss_micros, origin_requests }
     }
 
     pub(super) fn to_step(&self, at: u64) -> SeriesStep {
@@ -119,7 +125,7 @@ impl TrafficCounts {
             ResponseKind::ALL.into_iter().zip(self.list_from(KINDS)).take(ABANDONED - KINDS);
         let statuses = StatusCodeCounters::list_labels().zip(self.list_from(STATUSES));
         let statuses = statuses.filter(|(_, count)| *count > 0);
-        let mut first_byte: Vec<u64> = self.list_from(FIRST_BYTE).collect();
+        let mut first_byte: Vec<u64> = self.list_from(FIRST_BYTE).take(BUCKETS).collect();
         while first_byte.pop_if(|count| *count == 0).is_some() {}
         SeriesStep {
             at,

@@ -141,9 +141,18 @@ impl<Note: Copy + Default> TopLists<Note> {
 
     /// The first `count` rows of each list, for one site or for all.
     pub fn read(&self, site: Option<&str>, count: usize) -> BTreeMap<TopList, Vec<TopRow>> {
+        self.read_sites(&|name| site.is_none_or(|site| site == name), count)
+    }
+
+    /// The first `count` rows of each list, for the sites that are wanted.
+    pub fn read_sites(
+        &self,
+        is_wanted: &dyn Fn(&str) -> bool,
+        count: usize,
+    ) -> BTreeMap<TopList, Vec<TopRow>> {
         let lists = TopList::ALL.into_iter().zip(&self.lists).map(|(list, buckets)| {
             let buckets = buckets.get().map_or(&[][..], |buckets| buckets);
-            (list, read_list(list, buckets, site, count))
+            (list, read_list(list, buckets, is_wanted, count))
         });
         lists.collect()
     }
@@ -161,7 +170,7 @@ fn format_name(list: TopList, name: &[u8]) -> String {
 fn read_list<Note>(
     list: TopList,
     buckets: &[Mutex<Bucket<Note>>],
-    site: Option<&str>,
+    is_wanted: &dyn Fn(&str) -> bool,
     count: usize,
 ) -> Vec<TopRow> {
     let mut sums = BTreeMap::<String, (u64, u64)>::new();
@@ -170,7 +179,7 @@ fn read_list<Note>(
             let mut parts = row.text.splitn(2, |byte| *byte == b' ');
             let row_site = parts.next();
             let name = parts.next().unwrap_or_default();
-            if site.is_none_or(|site| Some(site.as_bytes()) == row_site) {
+            if row_site.and_then(|site| str::from_utf8(site).ok()).is_some_and(is_wanted) {
                 let sum = sums.entry(format_name(list, name)).or_default();
                 *sum = (sum.0 + row.value, sum.1 + row.error);
             }

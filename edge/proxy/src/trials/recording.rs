@@ -13,7 +13,7 @@ use meridian_edge_base::message::cookies::list_cookies;
 use meridian_edge_base::message::host;
 use meridian_edge_cache::store::header_lines::{HeaderFormat as _, HeaderLines};
 use meridian_edge_semantics::identity::is_credential_header;
-use meridian_edge_semantics::script_request::SCRIPT_HEADERS;
+use meridian_edge_semantics::script_request::selects_response;
 use meridian_edge_semantics::targeted::CACHING_HEADERS;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_site::compiled::CompiledSite;
@@ -94,11 +94,7 @@ fn reduce_request(request: &ShadowRequest) -> HeaderMap {
     for (name, value) in request.headers.iter().filter(|(name, _)| **name != COOKIE) {
         if is_credential_header(name) {
             append_header(&mut kept, name, hash_credential(value.as_bytes()).as_bytes());
-        } else if matches!(*name, header::ORIGIN | header::RANGE | header::USER_AGENT)
-            || name.as_str().starts_with("accept")
-            || name.as_str().starts_with("sec-fetch-")
-            || SCRIPT_HEADERS.contains(name)
-        {
+        } else if selects_response(name) {
             kept.append(name, value.clone());
         }
     }

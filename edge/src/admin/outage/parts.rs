@@ -13,6 +13,7 @@ use meridian_edge_proxy::traffic::tracking::has_tracking_parameter;
 use tokio::task::coop::consume_budget;
 
 use crate::admin::handlers::parse_target;
+use crate::admin::outage::paths::CachedPaths;
 use crate::admin::outage::verdict::{
     blame_tracking, failure_verdict, judge_url, resolve_get, rule_verdict,
 };
@@ -35,6 +36,7 @@ pub(super) struct PathRequests<'a> {
     /// The cache key that the verdict of the path is for.
     pub(super) key: &'a str,
     pub(super) queries: &'a PathQueries,
+    pub(super) cached: &'a CachedPaths,
 }
 
 pub(super) async fn judge_parts(
@@ -213,6 +215,10 @@ impl PathRequests<'_> {
             Ok(found) => found,
             Err(reason) => return (failure_verdict(reason, None), String::new()),
         };
+        let had_cookies = !cookies.is_empty() || recorded.handling == Handling::HitWithCookies;
+        if any_variant && had_cookies {
+            self.cached.select_cookie_variant(edge, &mut resolved, &probe, any_variant);
+        }
         let (mut verdict, _) = judge_url(edge, &resolved, &probe, any_variant);
         // The language comes last, because its advice helps only if the other headers fit.
         for (name, reason) in [

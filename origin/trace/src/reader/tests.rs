@@ -638,3 +638,15 @@ fn a_log_reads_alike_in_every_form() {
         assert_eq!(skipped, SkippedLines::default(), "{text}");
     }
 }
+
+#[test]
+fn reads_the_access_log_of_s3_as_athena_exports_it() {
+    let text = r#""bucket_name","requestdatetime","remoteip","operation","key","request_uri","httpstatus","bytessent"
+"shop","06/Feb/2019:00:00:38 +0000","192.0.2.3","REST.GET.OBJECT","a.png","""GET /a.png?v=1 HTTP/1.1""","200","113"
+"shop","06/Feb/2019:00:00:39 +0000","192.0.2.3","REST.HEAD.BUCKET","-","""PUT /?acl HTTP/1.1""","403","0"
+"shop","06/Feb/2019:00:00:40 +0000","192.0.2.3","REST.GET.OBJECT","b.png","GET /b.png HTTP/1.1","200","7"
+"#;
+    let read = rows(text).into_iter().map(|row| (row.path.to_string(), row.time.unwrap()));
+    let want = [("/a.png?v=1".to_owned(), 1_549_411_238.0), ("/b.png".to_owned(), 1_549_411_240.0)];
+    assert_eq!(Vec::from_iter(read), want);
+}

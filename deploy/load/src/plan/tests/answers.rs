@@ -88,3 +88,15 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn the_size_for_the_given_ttl_is_where_its_column_stops_rising() {
+    // Small files are read all day. Four large ones are read twice, and add bytes but few hits.
+    let small = (0..1_000).map(|at| format!("{},{},1000\n", at * 60, at % 5));
+    let large = (0..8).map(|at| format!("{},{},16000000\n", 60_000 + at, 100 + at % 4));
+    let rows = format!("t,key,size\n{}", String::from_iter(small.chain(large)));
+    let text = render_forecast(&planned(&rows, |options| set_ttl(options, 600)));
+    assert!(text.contains("If you keep a TTL of 10m, 1 MiB is enough, for 50 %."), "{text}");
+    assert_eq!(read_cell(&text, "1 MiB", "10m"), "50 %");
+    assert!(text.contains("With 64 MiB, the cache sends 50 % of the bytes instead of"), "{text}");
+}

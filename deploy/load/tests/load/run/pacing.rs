@@ -193,4 +193,12 @@ async fn reports_can_be_shown_and_compared() {
     let text = describe_comparison(&before, &after).render_text(false);
     assert!(text.lines().next().unwrap().contains("33 % to 100 %"), "{text}");
     assert!(text.contains("33.33 %  100.00 %  +66.67 points"), "{text}");
+
+    let [mut short, mut long] = [before.clone(), before];
+    (short.duration_seconds, long.duration_seconds) = (10.0, 10.0);
+    (short.ttl_seconds, long.ttl_seconds) = (Some([3, 3]), Some([299, 300]));
+    let comparison = compare(&short, &long);
+    assert_eq!(comparison.settings, ["TTL: 3s before, 5m after"]);
+    let row = comparison.rows.iter().find(|row| row.figure == "hit ratio, predicted").unwrap();
+    assert!(row.before.is_none() && row.after.is_some(), "{row:?}");
 }

@@ -43,6 +43,7 @@ pub(crate) fn options(regions: Vec<RegionTarget>, workload: Workload) -> Options
         requests: None,
         duration: None,
         default_host: None,
+        headers: http::HeaderMap::new(),
         compares_policies: true,
         warm_up: 0,
         repeats_visits: false,

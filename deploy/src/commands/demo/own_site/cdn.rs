@@ -1,10 +1,11 @@
 //! An in-process edge that reaches the site only through a [`Link`].
 
+use std::collections::HashMap;
 use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{ACCEPT, HeaderName, USER_AGENT};
+use http::header::{ACCEPT, HeaderName, RANGE, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method};
 use meridian_config::edge::{Site, Upstream};
 use meridian_config::load::parse_unchecked;
@@ -41,6 +42,8 @@ pub(super) struct Cdn {
     link: Link,
     client: Client,
     headers: HeaderMap,
+    /// What a recorded visit adds for each of its paths.
+    recorded: HashMap<String, HeaderMap>,
     /// The scheme and host of all URLs.
     base: String,
 }
@@ -92,26 +95,31 @@ impl Cdn {
             (ACCEPT, "text/html,*/*;q=0.8"),
             (HeaderName::from_static("x-forwarded-proto"), scheme),
         ];
+        let mut headers = HeaderMap::from_iter(
+            headers.map(|(name, value)| (name, HeaderValue::from_static(value))),
+        );
+        headers.extend(target.headers.clone());
         Ok(Self {
             client: edge
                 .listener
                 .clone()
                 .with_host(target.start.authority())
                 .with_max_size(MAX_BODY.to_usize()),
-            headers: headers
-                .into_iter()
-                .map(|(name, value)| (name, HeaderValue::from_static(value)))
-                .collect(),
+            headers,
+            recorded: target.recorded.iter().cloned().collect(),
             base: target.start.origin().ascii_serialization(),
             edge,
             link,
         })
     }
 
-    /// Sends a GET without cookies.
+    /// Sends a GET with the headers of the site's visitors.
     pub(super) async fn get(&self, path: &str) -> Result<Response, ClientError> {
+        let mut sent = self.headers.clone();
+        sent.extend(self.recorded.get(path).cloned().unwrap_or_default());
+        sent.remove(RANGE); // an outage needs the whole response
         let (status, headers, body) =
-            self.client.exchange(Method::GET, path, &self.headers, Bytes::new()).await?;
+            self.client.exchange(Method::GET, path, &sent, Bytes::new()).await?;
         Ok(Response { status, headers, body })
     }
 

@@ -1,5 +1,8 @@
 //! The site of the demo: its server, its rules, and which URLs belong to it.
 
+use std::collections::BTreeSet;
+
+use http::HeaderMap;
 use meridian_config::edge::Site;
 use meridian_config::origin_url::OriginUrl;
 use meridian_config::tls::ClearText;
@@ -7,9 +10,11 @@ use meridian_load::crawl::extract_path;
 use url::Url;
 
 use crate::cli::demo::OwnSiteArgs;
+use crate::cli::visit::VisitArgs;
 use crate::commands::site::test::build_site;
 use crate::commands::up::web_server::WebServer;
 use crate::error::CommandError;
+use crate::visit::Visitors;
 
 pub(super) struct Target {
     pub(super) server: WebServer,
@@ -17,10 +22,18 @@ pub(super) struct Target {
     pub(super) site: Site,
     /// The first page, with the scheme and host that visitors use.
     pub(super) start: Url,
+    /// The headers of all requests, from `--header`.
+    pub(super) headers: HeaderMap,
+    /// The URLs of `--visit` in order, each with the headers of its first request.
+    pub(super) recorded: Vec<(String, HeaderMap)>,
 }
 
 impl Target {
-    pub(super) fn new(text: &str, args: &OwnSiteArgs) -> Result<Self, CommandError> {
+    pub(super) fn new(
+        text: &str,
+        args: &OwnSiteArgs,
+        visit: &VisitArgs,
+    ) -> Result<Self, CommandError> {
         let url = parse_url(text).map_err(|rule| CommandError::Usage(format!("URL {rule}")))?;
         let origin = url.origin().ascii_serialization();
         let mut server = WebServer::parse(&origin).map_err(CommandError::Usage)?;
@@ -41,7 +54,16 @@ impl Target {
         let start = start.filter(|_| !host.is_empty() && !host.contains(['/', '?', '#']));
         let invalid =
             || CommandError::Usage(format!("--host {host:?}: must be a host such as shop.example"));
-        Ok(Self { server, site, start: start.ok_or_else(invalid)? })
+        let start = start.ok_or_else(invalid)?;
+        let mut visitors = Visitors::read(visit)?;
+        visitors.check_sendable()?;
+        visitors.move_to_site(&start.origin().ascii_serialization());
+        let mut known = BTreeSet::new();
+        let first =
+            visitors.list_requests().filter(|request| known.insert(request.target.as_str()));
+        let recorded =
+            first.map(|it| (it.target.to_string(), visitors.merge_headers(it))).collect();
+        Ok(Self { server, site, start, recorded, headers: visitors.headers.clone() })
     }
 }
 

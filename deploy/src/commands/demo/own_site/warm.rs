@@ -193,7 +193,24 @@ impl Fetcher {
     }
 }
 
-/// Crawls the site through `cdn`. Also returns the min time between two requests.
+/// A browser has sent these requests, so `robots.txt` does not apply.
+async fn repeat_visit(
+    cdn: &Cdn,
+    target: &Target,
+    fetcher: &mut Fetcher,
+    crawl: &mut Crawl,
+) -> Result<(), String> {
+    for (path, _) in &target.recorded {
+        crawl.visit_url(path.clone(), async |path| fetcher.fetch(cdn, path).await).await;
+    }
+    if crawl.resources.iter().any(|resource| resource.status.is_success()) {
+        return Ok(());
+    }
+    let first = crawl.resources.first().map(|it| format!("{} answered {}", it.path, it.status));
+    Err(first.unwrap_or_else(|| crawl.list_notes().concat()))
+}
+
+/// Crawls the site through `cdn`, or repeats its recorded visit. Also returns the min time between two requests.
 pub(super) async fn warm_cache(
     cdn: &Cdn,
     target: &Target,
@@ -203,12 +220,16 @@ pub(super) async fn warm_cache(
     let mut fetcher = Fetcher::new(Duration::from_secs(1) / args.rate.get(), args.max_time);
     let mut crawl = Crawl::new(site, " (see --host)").with_assets();
     let start = async {
+        if !target.recorded.is_empty() {
+            return repeat_visit(cdn, target, &mut fetcher, &mut crawl).await.map(|()| None);
+        }
         let sitemaps = fetcher.read_robots(cdn, site, args.ignore_robots).await?;
         crawl.visit_start(extract_path(site), async |path| fetcher.fetch(cdn, path).await).await?;
-        Ok::<_, String>(sitemaps)
+        Ok::<_, String>(Some(sitemaps))
     };
     let sitemaps = match start.await {
-        Ok(sitemaps) => sitemaps,
+        Ok(Some(sitemaps)) => sitemaps,
+        Ok(None) => return Ok((crawl, fetcher.interval)),
         // The edge only connects to the relay, so its error cannot point out a wrong address.
         Err(cause) => {
             let diagnosis = target.server.check_reachable().await.map(|text| format!("\n{text}"));

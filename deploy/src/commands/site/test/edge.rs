@@ -3,8 +3,6 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, StatusCode, Uri};
 use meridian_config::edge::{Edge, Site};
 use meridian_config::load::{check, parse_unchecked};
 use meridian_config::origin_url::Transport;
@@ -12,15 +10,13 @@ use meridian_config::tls::{CertificateSource, ClearText};
 use meridian_config::units::HumanDuration;
 use meridian_control_node::generated_token::ensure_token;
 use meridian_control_node::tokens::read_secret;
-use meridian_control_wire::explain::Explanation;
-use meridian_edge::{EdgeTotals, TestBench};
+use meridian_edge::TestBench;
 use meridian_edge_base::error::RunError;
-use meridian_report::client::{Client, encode_query};
+use meridian_report::client::Client;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::commands::site::test::file::TestRequest;
 use crate::error::{CommandError, error_chain};
 use crate::reachable::reachable_addr;
 
@@ -38,8 +34,8 @@ site = []
 "#;
 /// Timeout of one request. Longer than the default origin timeouts, whose errors are more
 /// informative.
-const TIMEOUT: Duration = Duration::from_secs(90);
-const MAX_BODY: usize = 256 << 20;
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(90);
+pub(crate) const MAX_BODY: usize = 256 << 20;
 
 pub(crate) struct TestEdge {
     pub(crate) bench: TestBench,
@@ -48,28 +44,13 @@ pub(crate) struct TestEdge {
     pub(crate) listener: Client,
     pub(crate) admin: Client,
     /// The scheme and host for requests that give only a path.
-    base: (&'static str, String),
+    pub(crate) base: (&'static str, String),
     running: JoinSet<Result<(), RunError>>,
     stop: DropGuard,
 }
 
-/// A response, and how the edge produced it.
-pub(super) struct TestResponse {
-    pub(super) status: StatusCode,
-    pub(super) headers: HeaderMap,
-    pub(super) body: Bytes,
-    /// The cache outcomes. There may be several, as a function may make several requests.
-    pub(super) outcomes: Vec<&'static str>,
-    pub(super) is_from_cache: bool,
-    pub(super) origin_requests: u64,
-}
-
 impl TestEdge {
-    pub(super) fn start(site: &Site, host: Option<&str>) -> Result<Self, CommandError> {
-        Self::start_with(site, host, |_config| {})
-    }
-
-    /// Like `start`, but first applies `adjust` to the edge's configuration.
+    /// `adjust` can change the edge's configuration first.
     pub(crate) fn start_with(
         site: &Site,
         host: Option<&str>,
@@ -130,15 +111,6 @@ impl TestEdge {
         }
     }
 
-    /// The scheme, the host and the target of `url`.
-    fn complete_url<'u>(&'u self, url: &'u Uri) -> [&'u str; 3] {
-        [
-            url.scheme_str().unwrap_or(self.base.0),
-            url.authority().map_or(&self.base.1, |host| host.as_str()),
-            url.path_and_query().map_or("/", |target| target.as_str()),
-        ]
-    }
-
     /// Waits until no fetch is running.
     pub(crate) async fn wait_idle(&self) -> Result<(), String> {
         let settled = async {
@@ -149,52 +121,5 @@ impl TestEdge {
         timeout(TIMEOUT, settled)
             .await
             .map_err(|_elapsed| "a background fetch does not end".to_owned())
-    }
-
-    /// Sends a request, and waits for the background work that it started.
-    pub(super) async fn send(&self, request: &TestRequest) -> Result<TestResponse, String> {
-        let [scheme, host, target] = self.complete_url(&request.url);
-        let mut headers = request.headers.clone();
-        let named = headers.remove("host");
-        let host = named.as_ref().and_then(|host| host.to_str().ok()).unwrap_or(host);
-        if scheme == "https" {
-            headers.insert("x-forwarded-proto", HeaderValue::from_static("https"));
-        }
-        let before = self.bench.read_totals();
-        let client = self.listener.clone().with_host(host);
-        let sent =
-            client.exchange(request.method.clone(), target, &headers, request.body.clone().into());
-        let (status, headers, body) = sent.await.map_err(|error| error_chain(&error))?;
-        self.wait_idle().await?;
-        let EdgeTotals { mut outcomes, stale_for_errors, origin_requests } =
-            self.bench.read_totals();
-        outcomes.retain(|name, count| before.outcomes.get(name) != Some(count));
-        let is_hit = ["hit", "hit-stale"].iter().any(|name| outcomes.contains_key(name));
-        if outcomes.contains_key("hit-stale") && origin_requests == before.origin_requests {
-            outcomes.insert("stale", 1); // the outcome that a real outage would have until the breaker opens
-        }
-        Ok(TestResponse {
-            status,
-            headers,
-            body,
-            outcomes: outcomes.into_keys().collect(),
-            is_from_cache: is_hit || stale_for_errors > before.stale_for_errors,
-            origin_requests: origin_requests.saturating_sub(before.origin_requests),
-        })
-    }
-
-    pub(super) async fn explain(&self, request: &TestRequest) -> Result<Explanation, String> {
-        let [scheme, host, target] = self.complete_url(&request.url);
-        let mut query =
-            format!("/v1/explain?url={}", encode_query(&format!("{scheme}://{host}{target}")));
-        for (name, value) in &request.headers {
-            let line = format!("{name}: {}", String::from_utf8_lossy(value.as_bytes()));
-            query.extend(["&header=", &encode_query(&line)]);
-        }
-        // Discard the error: its URL contains the headers, which may be secrets.
-        self.admin
-            .get(&query)
-            .await
-            .map_err(|_error| "the edge cannot explain this request".to_owned())
     }
 }

@@ -46,6 +46,8 @@ pub(super) enum Step {
     Purge(PurgeSpec),
     Age(HumanDuration),
     Origin(OriginState),
+    /// A shell command.
+    Run(String),
 }
 
 #[derive(Deserialize)]
@@ -56,7 +58,9 @@ struct RawStep {
     request: Option<String>,
     headers: Option<Headers>,
     body: Option<String>,
+    region: Option<String>,
     expect: Option<Expect>,
+    run: Option<String>,
     purge: Option<PurgeSpec>,
     age: Option<HumanDuration>,
     origin: Option<OriginState>,
@@ -74,6 +78,8 @@ pub(super) struct TestRequest {
     pub(super) url: Uri,
     pub(super) headers: HeaderMap,
     pub(super) body: String,
+    /// Only for `--live`: a region, or `all`.
+    pub(super) region: Option<String>,
 }
 
 #[derive(Default, PartialEq, Deserialize)]
@@ -146,11 +152,11 @@ impl TryFrom<RawStep> for Step {
     type Error = String;
 
     fn try_from(step: RawStep) -> Result<Self, String> {
-        let RawStep { get, request, headers, body, expect, purge, age, origin } = step;
-        let is_plain = headers.is_none() && body.is_none() && expect.is_none();
-        let (method, Url(url)) = match (get, request, purge, age, origin) {
-            (Some(url), None, None, None, None) => (Method::GET, url),
-            (None, Some(line), None, None, None) => {
+        let RawStep { get, request, headers, body, region, expect, run, purge, age, origin } = step;
+        let is_plain = headers.is_none() && body.is_none() && expect.is_none() && region.is_none();
+        let (method, Url(url)) = match (get, request, purge, age, origin, run) {
+            (Some(url), None, None, None, None, None) => (Method::GET, url),
+            (None, Some(line), None, None, None, None) => {
                 let parts = line
                     .split_once(' ')
                     .and_then(|(method, url)| Some((method.parse().ok()?, url)));
@@ -158,15 +164,20 @@ impl TryFrom<RawStep> for Step {
                     parts.ok_or("request must be a method and a URL, such as \"POST /cart\"")?;
                 (method, url.to_owned().try_into()?)
             }
-            (None, None, Some(purge_request), None, None) if is_plain => {
+            (None, None, Some(purge_request), None, None, None) if is_plain => {
                 return read_patterns(purge_request).map(Self::Purge);
             }
-            (None, None, None, Some(age), None) if is_plain => return Ok(Self::Age(age)),
-            (None, None, None, None, Some(state)) if is_plain => return Ok(Self::Origin(state)),
+            (None, None, None, Some(age), None, None) if is_plain => return Ok(Self::Age(age)),
+            (None, None, None, None, Some(state), None) if is_plain => {
+                return Ok(Self::Origin(state));
+            }
+            (None, None, None, None, None, Some(command)) if is_plain => {
+                return Ok(Self::Run(command));
+            }
             _ => {
                 return Err(
-                    "a step has one of get, request, purge, age and origin; only the first two \
-                            take headers, body and expect"
+                    "a step has one of get, request, purge, age, origin and run; only the first two \
+                            take headers, body, region and expect"
                         .to_owned(),
                 );
             }
@@ -184,6 +195,7 @@ impl TryFrom<RawStep> for Step {
             url,
             headers: headers.unwrap_or_default().0,
             body: body.unwrap_or_default(),
+            region,
         };
         Ok(Self::Request(Box::new((request, expect))))
     }
@@ -229,6 +241,12 @@ impl TestFile {
 }
 
 impl Test {
+    /// The byte offset of the first step with a `region`.
+    pub(super) fn find_regional_step(&self) -> Option<usize> {
+        let has_region = |step: &&Spanned<Step>| matches!(step.get_ref(), Step::Request(pair) if pair.0.region.is_some());
+        Some(self.steps.iter().find(has_region)?.span().start)
+    }
+
     /// Rejects a test that cannot fail.
     fn check(&self) -> Result<(), &'static str> {
         let asserts = |step: &Spanned<Step>| matches!(step.get_ref(), Step::Request(pair) if pair.1 != Expect::default());

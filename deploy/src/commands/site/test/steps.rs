@@ -1,18 +1,31 @@
 //! Runs the steps of one test, up to its first failure.
 
+use std::collections::BTreeSet;
 use std::fmt::Debug;
+use std::io;
+use std::path::Path;
+use std::process::Stdio;
 
-use http::{Method, Uri};
+use http::{Method, StatusCode, Uri};
 use meridian_config::pattern::glob_match;
+use meridian_config::units::HumanDuration;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector;
+use meridian_edge_semantics::identity::is_credential_header;
+use tokio::process::Command;
+use tokio::time::timeout;
 
 use crate::commands::explain::format_explanation;
-use crate::commands::site::test::edge::{TestEdge, TestResponse};
+use crate::commands::site::test::client::{EdgeClient, TestResponse};
+use crate::commands::site::test::edge::TestEdge;
 use crate::commands::site::test::file::{
     Expect, Headers, OriginState, Private, Step, Test, TestRequest, find_line,
 };
+use crate::commands::site::test::live::LiveCdn;
 use crate::commands::site::test::report::Failure;
+use crate::error::{CommandError, error_chain};
+
+const COMMAND_TIMEOUT: HumanDuration = HumanDuration::secs(1_800);
 
 /// A failure whose line is not known yet.
 pub(super) struct StepFailure {
@@ -30,30 +43,80 @@ impl StepFailure {
     }
 }
 
-pub(super) async fn run_test(edge: &TestEdge, test: &Test) -> Result<(), StepFailure> {
+/// What a test runs against.
+#[derive(Clone, Copy)]
+pub(super) enum Cdn<'a> {
+    Private(&'a TestEdge),
+    Live(&'a LiveCdn),
+}
+
+/// Commands run in `dir`.
+pub(super) async fn run_test(cdn: Cdn<'_>, test: &Test, dir: &Path) -> Result<(), StepFailure> {
+    let mut is_down = false;
     for step in &test.steps {
-        match step.get_ref() {
-            Step::Purge(purge) => edge.bench.purge(purge),
-            Step::Age(age) => edge.bench.add_age(age.get()),
-            Step::Origin(state) => edge.bench.set_origins_down(*state == OriginState::Down),
-            Step::Request(pair) => {
-                let (request, expect) = &**pair;
-                let before = edge.explain(request).await;
-                check_request(edge, request, expect).await.map_err(|reason| StepFailure {
-                    offset: Some(step.span().start),
-                    message: format!("{} {}: {reason}", request.method, request.url),
-                    explanation: before.ok().as_ref().map(format_explanation),
-                })?;
+        let offset = Some(step.span().start);
+        let fail = |message| StepFailure { offset, message, explanation: None };
+        let fail_call = |error: CommandError| fail(error_chain(&error));
+        match (step.get_ref(), cdn) {
+            (Step::Run(command), _) => run_command(command, dir).await.map_err(fail)?,
+            (Step::Purge(purge), Cdn::Private(edge)) => edge.bench.purge(purge),
+            (Step::Purge(purge), Cdn::Live(live)) => live.purge(purge).await.map_err(fail_call)?,
+            (Step::Age(age), Cdn::Private(edge)) => edge.bench.add_age(age.get()),
+            (Step::Age(_), Cdn::Live(_)) => {
+                return Err(fail("age needs a private edge".to_owned()));
+            }
+            (Step::Origin(state), Cdn::Private(edge)) => {
+                edge.bench.set_origins_down(*state == OriginState::Down)
+            }
+            (Step::Origin(state), Cdn::Live(_)) => is_down = *state == OriginState::Down,
+            (Step::Request(pair), Cdn::Private(edge)) => {
+                run_request(&EdgeClient::for_private(edge), pair, "", offset).await?;
+            }
+            (Step::Request(pair), Cdn::Live(live)) => {
+                for (region, edge) in
+                    live.connect_edges(&pair.0, is_down).await.map_err(fail_call)?
+                {
+                    run_request(&edge, pair, &format!(" in {region}"), offset).await?;
+                }
             }
         }
     }
-    let Some(Private { urls, clients }) = &test.private else { return Ok(()) };
-    for url in urls {
-        for owner in 0..clients.len() {
-            check_private(edge, &url.0, clients, owner).await?;
-        }
+    match (&test.private, cdn) {
+        (Some(private), Cdn::Private(edge)) => check_private(edge, private).await,
+        _ => Ok(()),
     }
-    Ok(())
+}
+
+/// `place` follows the URL in a message.
+async fn run_request(
+    edge: &EdgeClient<'_>,
+    (request, expect): &(TestRequest, Expect),
+    place: &str,
+    offset: Option<usize>,
+) -> Result<(), StepFailure> {
+    let before = edge.explain(request).await;
+    check_request(edge, request, expect).await.map(drop).map_err(|reason| StepFailure {
+        offset,
+        message: format!("{} {}{place}: {reason}", request.method, request.url),
+        explanation: before.ok().as_ref().map(format_explanation),
+    })
+}
+
+/// Its output goes to standard error, so that standard output has only the report.
+async fn run_command(command: &str, dir: &Path) -> Result<(), String> {
+    let mut shell = Command::new("sh");
+    shell
+        .args(["-c", command])
+        .current_dir(dir)
+        .stdin(Stdio::null())
+        .stdout(io::stderr())
+        .kill_on_drop(true);
+    match timeout(COMMAND_TIMEOUT.get(), shell.status()).await {
+        Ok(Ok(status)) if status.success() => Ok(()),
+        Ok(Ok(status)) => Err(format!("the command failed ({status})")),
+        Ok(Err(error)) => Err(format!("cannot start sh: {error}")),
+        Err(_elapsed) => Err(format!("the command has not ended within {COMMAND_TIMEOUT}")),
+    }
 }
 
 /// A message if `want` is set and differs from `got`.
@@ -61,23 +124,21 @@ fn compare<T: PartialEq + Debug>(what: &str, want: Option<T>, got: &T) -> Option
     want.filter(|want| want != got).map(|want| format!("{what} is {got:?}, expected {want:?}"))
 }
 
+/// Returns the status of the response.
 async fn check_request(
-    edge: &TestEdge,
+    edge: &EdgeClient<'_>,
     request: &TestRequest,
     expect: &Expect,
-) -> Result<(), String> {
-    let TestResponse { status, headers, body, outcomes, origin_requests, .. } =
-        edge.send(request).await?;
+) -> Result<StatusCode, String> {
+    let response = edge.send(request).await?;
+    let is_stored = response.list_cache_status().contains(&"stored");
+    let TestResponse { status, headers, body, outcomes, origin_requests, .. } = response;
     let read = |name: &str| {
         let lines =
             headers.get_all(name).iter().map(|line| String::from_utf8_lossy(line.as_bytes()));
         lines.collect::<Vec<_>>().join(", ")
     };
-    let is_stored = read("cache-status")
-        .rsplit(',')
-        .next()
-        .is_some_and(|entry| entry.split("; ").any(|part| part == "stored"));
-    let outcome = expect.outcome.clone().filter(|want| !outcomes.contains(&want.as_str()));
+    let outcome = expect.outcome.clone().filter(|want| !outcomes.contains(want));
     let mut mismatches = vec![
         compare("status", expect.status, &status.as_u16()),
         compare("outcome", outcome, &outcomes.join(" and ")),
@@ -121,17 +182,35 @@ async fn check_request(
             .push(Some(format!("status is {status}; Proxy-Status: {:?}", read("proxy-status"))));
     }
     let mismatches: Vec<String> = mismatches.into_iter().flatten().collect();
-    if mismatches.is_empty() { Ok(()) } else { Err(mismatches.join("; ")) }
+    if mismatches.is_empty() { Ok(status) } else { Err(mismatches.join("; ")) }
+}
+
+async fn check_private(edge: &TestEdge, private: &Private) -> Result<(), StepFailure> {
+    let mut statuses = BTreeSet::new();
+    for url in &private.urls {
+        for owner in 0..private.clients.len() {
+            statuses.extend(check_owner(edge, &url.0, &private.clients, owner).await?);
+        }
+    }
+    if statuses.iter().all(StatusCode::is_client_error) {
+        let statuses = Vec::from_iter(statuses.iter().map(StatusCode::as_str)).join(" or ");
+        let message = format!(
+            "every client gets {statuses} for every URL, which proves nothing: check the URLs and the clients"
+        );
+        return Err(StepFailure { offset: None, message, explanation: None });
+    }
+    Ok(())
 }
 
 /// Fetches `url` for the client `owner`, and fails if another client then gets it from the cache.
-/// The others request it during a simulated outage, when even stale responses are served.
-async fn check_private(
+/// The others request it during a simulated outage, when even stale responses are served. Returns the
+/// status that `owner` got.
+async fn check_owner(
     edge: &TestEdge,
     url: &Uri,
     clients: &[Headers],
     owner: usize,
-) -> Result<(), StepFailure> {
+) -> Result<Option<StatusCode>, StepFailure> {
     let fail = |reason: String, explanation| StepFailure {
         offset: None,
         message: format!("GET {url}: {reason}"),
@@ -142,26 +221,40 @@ async fn check_private(
         url: url.clone(),
         headers: client.0.clone(),
         body: String::new(),
+        region: None,
     };
+    let Some(first) = clients.get(owner) else { return Ok(None) };
+    let is_guest = !first.0.keys().any(is_credential_header);
+    let client = EdgeClient::for_private(edge);
     edge.bench.purge(&PurgeSpec::new(vec![Selector::All], false));
     edge.bench.set_origins_down(false);
-    if let Some(client) = clients.get(owner) {
-        check_request(edge, &get(client), &Expect::default())
-            .await
-            .map_err(|reason| fail(reason, None))?;
-    }
+    let status = check_request(&client, &get(first), &Expect::default())
+        .await
+        .map_err(|reason| fail(reason, None))?;
     edge.bench.set_origins_down(true);
-    for (index, client) in clients.iter().enumerate().filter(|(index, _)| *index != owner) {
-        let request = get(client);
-        let before = edge.explain(&request).await;
-        if edge.send(&request).await.map_err(|reason| fail(reason, None))?.is_from_cache {
-            let reason = format!(
-                "client {} gets the response that was fetched for client {}",
-                index + 1,
-                owner + 1
-            );
-            return Err(fail(reason, before.ok().as_ref().map(format_explanation)));
+    for (index, other) in clients.iter().enumerate().filter(|(index, _)| *index != owner) {
+        let request = get(other);
+        let before = client.explain(&request).await;
+        let is_only_in_outage = before.as_ref().is_ok_and(|it| it.next.decision != "hit");
+        // A guest's page is public, and an outage is no reason to keep it from a user.
+        if !client.send(&request).await.map_err(|reason| fail(reason, None))?.is_from_cache
+            || is_guest && is_only_in_outage
+        {
+            continue;
         }
+        let remark = match (is_guest, is_only_in_outage) {
+            (true, _) => {
+                ", which is a guest: nothing leaks, but the user does not get a page of their own"
+            }
+            (false, true) => ", while the origin is down",
+            (false, false) => "",
+        };
+        let reason = format!(
+            "client {} gets the response that was fetched for client {}{remark}",
+            index + 1,
+            owner + 1
+        );
+        return Err(fail(reason, before.ok().as_ref().map(format_explanation)));
     }
-    Ok(())
+    Ok(Some(status))
 }

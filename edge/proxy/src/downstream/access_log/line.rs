@@ -152,6 +152,13 @@ impl PendingLine {
         self.entry.first_byte.get_or_insert_with(elapsed);
     }
 
+    /// Logs and live tails still get the request.
+    pub(crate) fn leave_out_of_top_lists(&mut self) {
+        if let Some(sample) = &mut self.targets.sample {
+            sample.weight = 0;
+        }
+    }
+
     /// Hands the line over to the logs.
     pub(crate) fn finish(mut self: Box<Self>, summary: &RequestSummary<'_>) {
         self.push_text(TextField::Site, summary.site.as_bytes());

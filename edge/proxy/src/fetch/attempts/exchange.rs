@@ -121,6 +121,9 @@ impl Attempts<'_> {
         let core_index = core.index;
         let tasks = &core.tasks;
         core.meters.edge.increment(&upstream.counters.requests);
+        if let Some(counters) = self.site.counters.get(core_index).filter(|_| !upstream.is_shield) {
+            core.meters.edge.increment(&counters.origin_requests);
+        }
         if !core.is_rehearsal() {
             upstream.silence.record_request(started_at);
         }

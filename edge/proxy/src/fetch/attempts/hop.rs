@@ -98,6 +98,9 @@ impl Attempts<'_> {
         }
         if parent.is_peer() {
             owner::record_report(core, client, &head.headers);
+        } else {
+            let is_hit = owner::read_outcome(&head.headers).is_hit();
+            client.is_shield_hit.store(is_hit, Ordering::Relaxed);
         }
         if let Some(age) = hop.withdrawn.filter(|_| is_read(client)) {
             for key in self.context.list_fallback_keys() {
