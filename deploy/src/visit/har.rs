@@ -30,6 +30,8 @@ pub(super) struct Entry {
 pub(super) struct Request {
     pub(super) method: String,
     pub(super) url: String,
+    #[serde(rename = "headersSize")]
+    headers_size: Option<f64>,
     #[serde(default)]
     pub(super) headers: Vec<Header>,
 }
@@ -42,6 +44,8 @@ pub(super) struct Response {
     pub(super) headers: Vec<Header>,
     #[serde(rename = "_transferSize")]
     transfer_size: Option<f64>,
+    #[serde(rename = "headersSize")]
+    headers_size: Option<f64>,
     #[serde(rename = "_fetchedViaServiceWorker")]
     is_from_service_worker: Option<bool>,
 }
@@ -78,7 +82,9 @@ impl Entry {
         let response = &self.response;
         let is_cached = self.from_cache.as_ref().is_some_and(|value| *value != false)
             || self.cache.after_request.is_some()
-            || response.transfer_size == Some(0.0);
+            || response.transfer_size == Some(0.0)
+            // Firefox has no other sign for its memory cache.
+            || [self.request.headers_size, response.headers_size] == [Some(0.0); 2];
         response.is_from_service_worker == Some(true) || is_cached && !self.is_conditional()
     }
 }

@@ -61,6 +61,10 @@ fn takes_the_requests_to_the_host_of_the_first_page() {
         build_entry("/ad.js", &[], &[("/response/status", 0.into())]),
         build_entry("/chromium.css", &[], &[("/_fromCache", "memory".into())]),
         build_entry("/firefox.css", &[], &[("/cache", json!({ "afterRequest": {} }))]),
+        json!({
+            "request": { "method": "GET", "url": "https://shop.example/b.css", "headersSize": 0 },
+            "response": { "status": 200, "headersSize": 0 },
+        }),
         build_entry("/playwright.css", &[], &[("/response/_transferSize", 0.into())]),
         build_entry("/worker.css", &[], &[("/response/_fetchedViaServiceWorker", true.into())]),
         build_entry(
@@ -78,7 +82,7 @@ fn takes_the_requests_to_the_host_of_the_first_page() {
     assert_eq!(Vec::from_iter(kinds), [[1, 0, 0], [0, 1, 0], [0, 0, 1], [1, 0, 0]]);
     assert_eq!(
         describe_selection(&selection),
-        "4 requests to shop.example, 2 of them for pages; left out: 1 for event streams, 4 from the \
+        "4 requests to shop.example, 2 of them for pages; left out: 1 for event streams, 5 from the \
          browser's cache, 2 such as data: URLs and WebSockets, 2 to other hosts, 1 with a method \
          other than GET and HEAD, 1 with a token in the URL, 1 without a response"
     );
