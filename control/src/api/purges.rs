@@ -139,9 +139,6 @@ pub(super) async fn create_purge(call: Call<'_>) -> Result<ApiResponse, ApiError
     let Call { context, request, .. } = call;
     let key = idempotency_key(request.headers())?;
     let params: PurgeSpec = read_json(context, request).await?;
-    if params.except_immutable {
-        check_edges_keep_immutable(context)?;
-    }
     let key = key.map(|key| IdempotencyKey {
         key: scope_key(&grant, key),
         fingerprint: hash_purge(&params),
@@ -167,19 +164,6 @@ pub(super) async fn create_purge(call: Call<'_>) -> Result<ApiResponse, ApiError
         response.headers_mut().insert(REPLAYED, HeaderValue::from_static("true"));
     }
     Ok(response)
-}
-
-/// Refuses a purge with `except_immutable` while an edge would drop what the client wants to keep.
-fn check_edges_keep_immutable(context: &Context) -> Result<(), ApiError> {
-    let names = context.registry.table().list_ignoring_immutable().join(", ");
-    if names.is_empty() {
-        return Ok(());
-    }
-    let detail = format!(
-        "{names} cannot keep immutable responses: upgrade all edges, and repeat the purge; \
-         nothing was purged"
-    );
-    Err(ApiError::new(ErrorCode::NotOffered, detail))
 }
 
 /// Appends a purge to the log, and waits for the edges that `options` selects.

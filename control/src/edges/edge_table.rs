@@ -278,19 +278,6 @@ impl EdgeTable {
         self.members.iter().map(member).collect()
     }
 
-    /// The edges whose heartbeats show that they would purge immutable responses despite
-    /// `except_immutable`.
-    pub(crate) fn list_ignoring_immutable(&self) -> Vec<&str> {
-        let ignores = |member: &&Member| {
-            member.heartbeat_seq.or(member.ping_seq).is_some() && !member.ping.keeps_immutable
-        };
-        self.members
-            .values()
-            .filter(ignores)
-            .map(|member| member.registration.name.as_str())
-            .collect()
-    }
-
     pub(crate) fn list_registrations(&self) -> Vec<Registration> {
         self.members.values().map(|member| member.registration.clone()).collect()
     }

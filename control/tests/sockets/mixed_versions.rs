@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::cluster::Cluster;
-use crate::harness::{Replica, ask, build_ping, register, registration};
+use crate::harness::{Replica, ask, register, registration};
 
 #[tokio::test]
 async fn refuses_a_replica_that_is_too_old() {
@@ -12,7 +12,7 @@ async fn refuses_a_replica_that_is_too_old() {
             Cluster::start_with(3, |config| config.consistency = classes.parse().unwrap()).await;
         let message = ask(cluster.address(0), "POST", target).header("meridian-from-node", "7");
         let answer = message.body("null").send().await;
-        assert!(answer.status == 403 && answer.text().contains("older than 0.7.0"), "{answer:?}");
+        assert!(answer.status == 403 && answer.text().contains("older than 0.8.0"), "{answer:?}");
         cluster.stop_all().await;
     }
 }
@@ -28,26 +28,19 @@ async fn refuses_an_edge_that_is_too_old() {
     });
     for target in ["/v1/edge/fra-1/beat", "/v1/edge/fra-1/ping"] {
         let answer = ask(replica.address, "POST", target).bearer(secret).body(&body).send().await;
-        assert!(answer.status == 400 && answer.text().contains("older than 0.7.0"), "{answer:?}");
+        assert!(answer.status == 400 && answer.text().contains("older than 0.8.0"), "{answer:?}");
     }
     replica.stop().await;
 }
 
 #[tokio::test]
-async fn keeps_immutable_responses_only_if_every_edge_can() {
+async fn a_purge_that_keeps_immutable_responses_survives_a_restart() {
     for mode in crate::secrets::modes() {
         let replica =
             Replica::start_with(|config| config.consistency = mode.parse().unwrap()).await;
-        let registered = register(replica.address, &registration("fra-1", "fra")).await.json();
-        let secret = registered["secret"].as_str().unwrap();
-        let rows = [(1, json!({}), 501), (2, json!({"keeps_immutable": true}), 202)];
-        for (sequence, fields, status) in rows {
-            let beat = ask(replica.address, "POST", "/v1/edge/fra-1/beat").bearer(secret);
-            beat.body(build_ping(sequence, &fields)).send().await;
-            let order = json!({"all": true, "except_immutable": true});
-            let answer = replica.purge("/v1/purges", order).send().await;
-            assert_eq!(answer.status, status, "{mode}: {answer:?}");
-        }
+        let order = json!({"all": true, "except_immutable": true});
+        let answer = replica.purge("/v1/purges", order).send().await;
+        assert_eq!(answer.status, 202, "{mode}: {answer:?}");
         let replica = replica.restart_with(|_| {}).await;
         let history = replica.history().await;
         assert_eq!((history.len(), &history[0]["except_immutable"]), (1, &json!(true)), "{mode}");

@@ -113,10 +113,10 @@ pub struct SnapItem {
     /// A soft purge.
     #[serde(default)]
     pub soft: bool,
-    /// It keeps immutable responses. Edges of 0.7.0 ignore that, and so purge more.
+    /// It keeps immutable responses.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub except_immutable: bool,
-    /// The name of the site that it is limited to. Edges of 0.7.0 apply that only to tags, and so purge more.
+    /// The name of the site that it is limited to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
     /// After a restore: the purges are at or before this entry of the log.

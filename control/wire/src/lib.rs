@@ -108,7 +108,7 @@ pub use crate::observation::EdgeState;
 pub const REPLICA_NAME: &str = "meridian-replica";
 
 /// Why a node is refused.
-pub const TOO_OLD: &str = "the node is older than 0.7.0, which is not supported: upgrade it";
+pub const TOO_OLD: &str = "the node is older than 0.8.0, which is not supported: upgrade it";
 
 /// Max length of a city name, in bytes of UTF-8.
 pub const MAX_CITY: usize = 128;
@@ -290,7 +290,7 @@ pub struct Ping {
     /// The result of its probes of an origin; absent while it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin_probe: Option<OriginProbe>,
-    /// It understands purges with `except_immutable`.
+    /// Only written: replicas of 0.8.0 refuse purges with `except_immutable` without it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_immutable: bool,
 }

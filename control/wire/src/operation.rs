@@ -23,10 +23,10 @@ pub struct Operation {
     /// A soft purge: cached responses become stale instead of being dropped.
     #[serde(default)]
     pub soft: bool,
-    /// It keeps immutable responses. Edges of 0.7.0 ignore that, and so purge more.
+    /// It keeps immutable responses.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub except_immutable: bool,
-    /// The name of the site that it is limited to. Edges of 0.7.0 apply that only to tags, and so purge more.
+    /// The name of the site that it is limited to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
     /// When it was accepted, in milliseconds since 1970.

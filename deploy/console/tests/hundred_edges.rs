@@ -52,7 +52,7 @@ impl Replica {
     fn status() -> Value {
         let (counts, position) = (json!({"total": EDGES, "healthy": EDGES}), Position::from_seq(1));
         json!({
-            "name": "control-1", "region": "fra", "version": "0.7.0", "role": "leader", "term": 1,
+            "name": "control-1", "region": "fra", "version": "0.8.0", "role": "leader", "term": 1,
             "leader": "control-1", "consistency": Consistency::default(), "uptime_ms": 1, "peers": [],
             "positions": {"agreed": 1, "applied": 1}, "edges": counts,
             "regions": {"total": EDGES, "active": EDGES, "degraded": 0, "down": 0, "drained": 0},

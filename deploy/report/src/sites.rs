@@ -139,7 +139,7 @@ pub async fn is_in_use(edge: &Client, name: &str, site: &Value) -> Result<bool, 
     }
 }
 
-/// Nodes show the same secret in different forms, and those of 0.7.0 show old key names.
+/// Nodes show the same secret in different forms, and a stored site may have old key names.
 pub fn is_same_site(one: &Value, other: &Value) -> bool {
     remove_secrets(upgrade_site(one.clone())) == remove_secrets(upgrade_site(other.clone()))
 }

@@ -49,7 +49,7 @@ pub fn migrate_head<F>(
 }
 
 /// Whether the earlier rules may have cached `head` for a user, while `policy` would not.
-pub fn may_be_for_user<F>(head: &StoredHead<F>, headers: &HeaderMap, policy: &Policy) -> bool {
+fn may_be_for_user<F>(head: &StoredHead<F>, headers: &HeaderMap, policy: &Policy) -> bool {
     policy.store_with_identity.is_none()
         && has_public_ttl(head, &EffectiveDirectives::from_headers(headers, policy).directives)
 }

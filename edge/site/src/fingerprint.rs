@@ -29,8 +29,7 @@ pub use self::classes::{Depth, EdgeOrigins};
 pub use self::digest::SiteDigest;
 pub use self::paths::ALL_PATHS;
 
-/// Starts the fingerprint on a hop, except in requests of 0.7.0 other than GET and HEAD. A parent
-/// that does not know it declines the request.
+/// Starts the fingerprint on a hop. A parent that does not know it declines the request.
 pub const WIRE_PREFIX: &str = "2:";
 
 /// Like [`Fingerprint::find_outdated`], for sites that are not built. It lacks what routes read,
@@ -106,7 +105,7 @@ impl Fingerprint {
     /// Whether this version may answer a child that has sent `child`.
     pub fn accepts_wire(&self, child: &[u8], key: &[u8; 32]) -> bool {
         let own = self.load_keyed(key);
-        let text = child.strip_prefix(WIRE_PREFIX.as_bytes()).unwrap_or(child);
+        let Some(text) = child.strip_prefix(WIRE_PREFIX.as_bytes()) else { return false };
         own.header.as_bytes() == child
             || SiteDigest::parse_wire(text).is_some_and(|child| child.is_compatible(&own.digest))
     }

@@ -11,14 +11,13 @@ pub const FILL_CURSOR: HeaderName = HeaderName::from_static("meridian-fill-curso
 const LIFETIME: HeaderName = HeaderName::from_static("meridian-lifetime");
 const RULE_TTL: HeaderName = HeaderName::from_static("meridian-rule-ttl");
 const FOR_ANYONE: HeaderName = HeaderName::from_static("meridian-for-anyone");
+/// Only written: a child of 0.8.0 caches nothing without it.
 const GUEST_CHECKED: HeaderName = HeaderName::from_static("meridian-guest-checked");
 const FALLBACK: HeaderName = HeaderName::from_static("meridian-fallback");
 const AFFINITY: HeaderName = HeaderName::from_static("meridian-affinity");
 const BEHIND: HeaderName = HeaderName::from_static("meridian-behind");
 const PAST_BREAKER: HeaderName = HeaderName::from_static("meridian-past-breaker");
 const WITHDRAWN: HeaderName = HeaderName::from_static("meridian-withdrawn");
-/// Only written: a child of 0.7.0 recognises that verdict by nothing else.
-const LAST_RESORT: HeaderName = HeaderName::from_static("meridian-last-resort");
 
 /// A cursor that no edge knows, so the child neither caches the response nor renews the stamp of
 /// its own.
@@ -116,7 +115,6 @@ impl HopResponse {
         } = self;
         let values = [
             (VERDICT, Some(HeaderValue::from_static(verdict.token()))),
-            (LAST_RESORT, (verdict == HopVerdict::LastResort).then_some(YES)),
             (FILL_CURSOR, fill_cursor),
             (LIFETIME, lifetime.map(|lifetime| lifetime.as_secs().into())),
             (RULE_TTL, has_rule_ttl.then_some(YES)),
@@ -160,12 +158,6 @@ impl HopResponse {
     }
 }
 
-/// Whether a parent shares a user's response only after a guest got the same. 0.7.0 does not, so
-/// nothing from it may be cached.
-pub fn is_guest_checked(headers: &HeaderMap) -> bool {
-    headers.contains_key(GUEST_CHECKED)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -188,7 +180,6 @@ mod tests {
             };
             let mut headers = HeaderMap::new();
             sent.clone().write(&mut headers);
-            assert_eq!(headers.remove(LAST_RESORT).is_some(), verdict == LastResort);
             assert_eq!(HopResponse::read(&headers), Some(sent));
         }
     }

@@ -257,10 +257,10 @@ fn describe_drain(node: &str) -> String {
     )
 }
 
-/// Reports a node before 0.7.0. Other nodes do not refuse all of them, as some send the same messages.
+/// Reports a node before 0.8.0. Other nodes do not refuse all of them, as some send the same messages.
 fn add_version_problem(mut problems: Vec<NodeProblem>, version: &str) -> Vec<NodeProblem> {
     let minor = version.strip_prefix("0.").and_then(|rest| rest.split('.').next()?.parse().ok());
-    if minor.is_some_and(|minor: u32| minor < 7) {
+    if minor.is_some_and(|minor: u32| minor < 8) {
         problems.push(NodeProblem::new(STATUS_UNKNOWN, "", TOO_OLD));
     }
     problems
@@ -305,7 +305,7 @@ mod tests {
 
     #[test]
     fn reports_a_node_that_is_too_old() {
-        for (version, count) in [("0.6.9", 1), ("0.7.0", 0), ("0.10.0", 0), ("1.0.0", 0)] {
+        for (version, count) in [("0.7.9", 1), ("0.8.0", 0), ("0.10.0", 0), ("1.0.0", 0)] {
             let mut edge = new_status(Node::new("fra-1", Role::Edge, None, ""));
             edge.record_edge(EdgeStatus { version: version.to_owned(), ..EdgeStatus::default() });
             assert_eq!(edge.problems.unwrap().len(), count, "{version}");

@@ -48,7 +48,7 @@ mod tests {
     use super::{Replica, format_replicas};
 
     /// The answer of a single replica.
-    const ANSWER: &str = r#"{"name":"control-1","region":"fra","version":"0.7.0","role":"leader",
+    const ANSWER: &str = r#"{"name":"control-1","region":"fra","version":"0.8.0","role":"leader",
         "term":3,"leader":"control-1","consistency":{"purges":"cp","config":"cp","health":"cp"},
         "uptime_ms":1,"peers":[],"positions":{"agreed":7,"applied":7},
         "edges":{"total":0,"healthy":0},

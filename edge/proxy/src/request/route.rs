@@ -71,7 +71,7 @@ fn route_edge_request<'s>(
     child: ChildEdge,
 ) -> Route<'s> {
     let method = request.method();
-    if is_too_old(method, &child) {
+    if is_too_old(&child) {
         return Route::Rejected(Box::new(reject_old_edge(method, state.peer.address)));
     }
     if !child.hop.is_peer() && !core.edge.settings().shields.is_empty() {
@@ -178,11 +178,10 @@ fn decline_request(method: &Method, child: &ChildEdge) -> Response<Body> {
     response
 }
 
-/// Whether `child` is older than 0.7.0, as far as its request shows.
-fn is_too_old(method: &Method, child: &ChildEdge) -> bool {
-    let Some(fingerprint) = &child.hop.fingerprint else { return true };
-    matches!(*method, Method::GET | Method::HEAD)
-        && !fingerprint.as_bytes().starts_with(WIRE_PREFIX.as_bytes())
+/// Whether `child` is older than 0.8.0, as far as its request shows.
+fn is_too_old(child: &ChildEdge) -> bool {
+    let fingerprint = child.hop.fingerprint.as_ref();
+    fingerprint.is_none_or(|value| !value.as_bytes().starts_with(WIRE_PREFIX.as_bytes()))
 }
 
 /// The response lacks the headers of a parent, so the child tries its next tier or the origin.

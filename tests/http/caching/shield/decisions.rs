@@ -163,14 +163,9 @@ async fn a_post_through_a_shield_invalidates_a_location_with_the_origins_host() 
 async fn the_response_of_a_parent_without_a_verdict_is_not_used() {
     let origin = ScriptedOrigin::start().await;
     let parent = ScriptedOrigin::start().await;
-    for (path, name) in
-        [("/old", "x-other"), ("/unchecked", "meridian-verdict"), ("/new", "meridian-verdict")]
-    {
+    for (path, name) in [("/old", "x-other"), ("/new", "meridian-verdict")] {
         parent.script_fn(path, move |seen| {
-            let mut page = ok("page").header("cache-control", "max-age=600").header(name, "shared");
-            if path == "/new" {
-                page = page.header("meridian-guest-checked", "yes");
-            }
+            let page = ok("page").header("cache-control", "max-age=600").header(name, "shared");
             let cursor = seen.header("meridian-need-cursor").unwrap_or("c0");
             page.header("meridian-node", "iad-1").header("meridian-fill-cursor", cursor)
         });
@@ -179,19 +174,13 @@ async fn the_response_of_a_parent_without_a_verdict_is_not_used() {
     let home = tempfile::tempdir().unwrap();
     let tolerate_lag = |edge: &mut Edge| edge.site[0].max_control_lag = "1h".parse().unwrap();
     let child = node(&origin, &replica, &home, Some(&parent.address()), &tolerate_lag).await;
-    // A parent of 0.7.0 may have cached the page for a user.
-    for _ in 0..2 {
-        assert_eq!(child.get("/unchecked").await.text(), "page");
-    }
-    assert_eq!(parent.count("/unchecked"), 2);
-
     origin.script("/old", ok("from the origin"));
     for (path, want) in [("/new", "page"), ("/new", "page"), ("/old", "from the origin")] {
         assert_eq!(child.get(path).await.text(), want);
     }
     assert_eq!([parent.count("/old"), parent.count("/new")], [1, 1]);
     let status = Client::get(&format!("{}/v1/status", child.admin())).await;
-    assert!(status.text().contains("older than 0.7.0"), "{status:?}");
+    assert!(status.text().contains("older than 0.8.0"), "{status:?}");
 }
 
 #[tokio::test]

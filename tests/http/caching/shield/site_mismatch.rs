@@ -79,12 +79,9 @@ async fn a_child_that_is_too_old_is_refused() {
     for claims in [&claims[..2], &claims] {
         let refused = ask(&tiers.shield, "/page", claims).await;
         assert_eq!((refused.status.as_u16(), refused.header("meridian-node")), (421, None));
-        assert!(refused.text().contains("older than 0.7.0"), "{refused:?}");
+        assert!(refused.text().contains("older than 0.8.0"), "{refused:?}");
     }
     assert_eq!(tiers.origin.count("/page"), 0);
-    // 0.7.0 has the prefix only in GET and HEAD.
-    let url = format!("{}/page", tiers.shield.url());
-    assert_eq!(Client::request(Method::POST, &url, &claims, "".into()).await.text(), "page");
 }
 
 #[tokio::test]

@@ -335,7 +335,7 @@ async fn a_shield_serves_its_copy_without_removing_that_of_the_edge() {
                 (path, Some("no-store")),
                 "{reply:?}"
             );
-            assert!(is_copy(&reply) && reply.header("meridian-last-resort").is_none());
+            assert!(is_copy(&reply) && reply.header("meridian-verdict").is_none());
         }
     }
     shield.process().signal(Signal::KILL);

@@ -10,7 +10,7 @@ use meridian_control_wire::cursor::Cursor;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_upstream::bypasses::BypassCause;
 use meridian_edge_upstream::hop_request::{HopKind, HopRequest};
-use meridian_edge_upstream::hop_response::{HopResponse, HopVerdict, is_guest_checked};
+use meridian_edge_upstream::hop_response::{HopResponse, HopVerdict};
 use meridian_edge_upstream::request_headers::RequestHeaderLines;
 use meridian_edge_upstream::resilience::guard::PastOpenBreaker;
 use meridian_edge_upstream::server::Upstream;
@@ -109,10 +109,7 @@ impl Attempts<'_> {
         }
         let discarded = ShieldCounters::default();
         let counters = core.meters.shield.select(&protocol.counters).unwrap_or(&discarded);
-        let mut fill = ShieldFill::new(&hop, required, &core.edge.cursors, counters);
-        if fill.verdict == HopVerdict::Shared && !is_guest_checked(&head.headers) {
-            fill.verdict = HopVerdict::Personal;
-        }
+        let fill = ShieldFill::new(&hop, required, &core.edge.cursors, counters);
         head.extensions.insert(fill);
         if hop.is_past_open_breaker {
             head.extensions.insert(PastOpenBreaker);

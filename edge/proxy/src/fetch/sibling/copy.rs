@@ -15,7 +15,6 @@ use meridian_edge_cache::store::header_lines::unpack_head;
 use meridian_edge_semantics::cache_meta::Audience;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::identity::ClientIdentity;
-use meridian_edge_semantics::migration::may_be_for_user;
 use meridian_edge_semantics::persisted::HeadFlags;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::vary::Vary;
@@ -93,9 +92,7 @@ pub(crate) struct CopyHead {
     may_be_last_resort: bool,
     audience: Audience,
     is_superseded: bool,
-    /// `None`: the sibling runs 0.7.0, which may have cached it for a user.
-    #[serde(default)]
-    has_user_headers: Option<bool>,
+    has_user_headers: bool,
     /// The time of an outage copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     for_outage: Option<Duration>,
@@ -143,7 +140,7 @@ impl CopyHead {
             may_be_last_resort: head.may_be_last_resort(),
             audience: flags.audience,
             is_superseded: flags.is_superseded,
-            has_user_headers: Some(flags.has_user_headers),
+            has_user_headers: flags.has_user_headers,
             for_outage: head.is_outage_copy().then(|| head.last_resort_limit()),
         }
     }
@@ -171,15 +168,11 @@ impl CopyHead {
         let matched = site.rules.match_cached(key);
         let identity = &ClientIdentity::default(); // personal responses do not move
         let asking = SiteRequest { site, matched, headers: &request, identity, options: None };
-        let is_proven = self.audience == Audience::Anyone && self.has_user_headers.is_some();
+        let is_proven = self.audience == Audience::Anyone;
         let source =
             if is_proven && matches!(source, Source::Get) { Source::Proven } else { source };
         let source = self.for_outage.map_or(source, Source::OutageCopy);
         let verdict = asking.judge(source, &response, times);
-        let may_be_personal = |head: &Storable| {
-            let policy = site.apply_rules(key, response.status, response.headers);
-            self.has_user_headers.is_none() && may_be_for_user(head, response.headers, &policy)
-        };
         let mut head = match verdict.new {
             Ok(draft) => draft.finish(|| headers.clone()),
             Err(_) => *verdict.last_resort?,
@@ -188,9 +181,6 @@ impl CopyHead {
         head.set_vary(Vary::from_headers(&request, &varying.to_map()?, site.policy.language).ok()?);
         head.set_arrival(times.sent.mono.checked_sub(self.resident)?, self.initial_age);
         self.limit_use(&mut head);
-        if may_be_personal(&head) {
-            head.require_guest()?;
-        }
         Some((head, request))
     }
 
@@ -216,7 +206,7 @@ impl CopyHead {
         if !self.may_be_last_resort {
             head.forbid_last_resort();
         }
-        if self.has_user_headers == Some(true) {
+        if self.has_user_headers {
             head.mark_user_headers();
         }
         if self.is_superseded {

@@ -219,8 +219,6 @@ fn hashes_stay_the_same_across_releases() {
          when.network = ['10.0.0.0/8']\nwhen.header = [{ name = 'a', regex = 'b' }]\n\
          origin = 'http://r/v2'\nset_cookie = 'strip'\nrequest_set = ['a: b']",
     );
-    // As 0.7.0 sends it with a POST.
-    assert!(fingerprint.accepts_wire(b"a3d89dfd9f68db5c p.db75ca9b1a7c0be0.38c1788d225988c0", KEY));
     assert_eq!(fingerprint.to_wire(KEY), "2:a3d89dfd9f68db5c p.db75ca9b1a7c0be0.38c1788d225988c0");
     let journal = [
         ("a", 0xf98b_9324_7f72_8fd6),
