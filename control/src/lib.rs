@@ -3,6 +3,7 @@
 //!
 //! Each module only imports from those below it in this list, which `tests/repo/tidy` checks:
 //! - [`replica`] runs a control replica
+//! - [`progress_log`] logs the progress of a slow start
 //! - [`membership`] adds replicas that have joined
 //! - [`observers`] collects the edge states of other replicas
 //! - [`api`] the API, with one file per resource
@@ -40,6 +41,7 @@ mod membership;
 mod metrics;
 mod observers;
 mod policy_cache;
+mod progress_log;
 mod reencryption;
 pub mod replica;
 mod rollout_plan;

@@ -18,7 +18,7 @@ use meridian_config::shared::Scope;
 use meridian_control_node::error::NodeError;
 use meridian_control_node::identity::Identity;
 use meridian_control_node::sys::{self, TcpListener};
-use meridian_control_node::tasks::Tasks;
+use meridian_control_node::tasks::{Tasks, join_tasks};
 use meridian_control_node::tokens::{CurrentTokens, Tokens, read_secret};
 use meridian_control_replication::ap::store::ApStore;
 use meridian_control_replication::ap::writer::Writer as ApWriter;
@@ -37,9 +37,9 @@ use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::EdgeState;
 use meridian_control_wire::frame::ByeReason;
 use meridian_control_wire::secret::Secret;
+use meridian_edge_http::listeners::{configure_listener, listen};
 use meridian_edge_http::server::api::serve_api;
 use meridian_edge_http::server::service_listener::ListenerConfig;
-use meridian_edge_http::start::{configure_listener, join_tasks, listen, with_progress_log};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -61,6 +61,7 @@ use crate::metrics::ControlMetrics;
 use crate::metrics::pacelc::Pacelc;
 use crate::observers::poll_replicas;
 use crate::policy_cache::PolicyCache;
+use crate::progress_log::with_progress_log;
 use crate::{certificates, membership, reencryption, seeding};
 
 /// Subdirectory of `data` for the `cp` data, if there is also `ap` data.

@@ -3,8 +3,10 @@
 use std::ops::{Deref, DerefMut};
 
 use tokio::task::{AbortHandle, JoinSet};
+use tokio_util::sync::CancellationToken;
 
 use crate::boxed::BoxFuture;
+use crate::error::NodeError;
 
 /// A [`JoinSet`] that boxes its futures, so that tokio's task code is compiled once and not for each of them.
 #[derive(Debug)]
@@ -41,4 +43,14 @@ impl<T> DerefMut for Tasks<T> {
     fn deref_mut(&mut self) -> &mut JoinSet<T> {
         &mut self.0
     }
+}
+
+/// Waits for all tasks. The first that ends or panics stops the rest.
+pub async fn join_tasks(mut tasks: Tasks, stop: &CancellationToken) -> Result<(), NodeError> {
+    let mut outcome = Ok(());
+    while let Some(ended) = tasks.join_next().await {
+        stop.cancel();
+        outcome = outcome.and(ended.map_err(NodeError::TaskFailed));
+    }
+    outcome
 }

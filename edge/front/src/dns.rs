@@ -14,7 +14,7 @@ use meridian_config::control::steering::Dns;
 use meridian_control_node::error::NodeError;
 use meridian_control_node::sys::datagrams::DatagramSocket;
 use meridian_control_node::sys::{TcpListener, TcpStream};
-use meridian_edge_http::start::find_max_connections;
+use meridian_edge_http::listeners::find_max_connections;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;

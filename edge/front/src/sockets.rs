@@ -12,7 +12,7 @@ use meridian_control_node::error::NodeError;
 use meridian_control_node::sys::datagrams::DatagramSocket;
 use meridian_control_node::sys::socket_passing::receive_sockets;
 use meridian_control_node::sys::{self, TcpListener, handover};
-use meridian_edge_http::start::listen;
+use meridian_edge_http::listeners::listen;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
 

@@ -1,7 +1,7 @@
 //! The HTTP stack of all nodes. It knows nothing about caching.
 //!
 //! Servers:
-//! - [`server`] the one server of all nodes, and how it serves a connection; [`start`] opens a listener
+//! - [`server`] the one server of all nodes, and how it serves a connection; [`listeners`] opens a listener
 //! - [`http2`] HTTP/2, on the codec in `edge/http2`; [`http2_frames`] limits control frames; [`http3`] HTTP/3
 //! - [`plain_request`] and [`plain_response`] the usual HTTP/1.1 exchange, without hyper
 //! - [`http1_framing`] where HTTP/1 requests end; [`ambiguous_request`] rejects request smuggling
@@ -39,11 +39,11 @@ pub mod http3;
 pub mod interim;
 pub mod linger;
 
+pub mod listeners;
 pub mod loopback;
 pub mod overrides;
 pub mod plain_request;
 pub mod plain_response;
 pub mod rate_meter;
 pub mod server;
-pub mod start;
 pub mod trailers;

@@ -45,6 +45,7 @@ use crate::admin::outage::parts::{PathRequests, judge_parts};
 use crate::admin::outage::paths::CachedPaths;
 use crate::admin::outage::verdict::{blame_tracking, failure_verdict, judge_url, resolve_get};
 use crate::admin::purges::read_json;
+use crate::admin::resolve::ResolvedUrl;
 use crate::admin::traffic::{AdminError, bad_request, find_site, into_response};
 
 impl Admin {
@@ -169,59 +170,73 @@ impl OutageContext<'_> {
         addresses: &mut BTreeSet<KeyAddress>,
     ) -> Result<Verdict, Reason> {
         let Self { edge, query, sites, headers, .. } = self;
-        let mut target = parse_target(url).map_err(|_invalid| Reason::InvalidUrl)?;
-        let routed = || sites.route_visit(host::host(&target, headers));
+        let listed = parse_target(url).map_err(|_invalid| Reason::InvalidUrl)?;
+        let routed = || sites.route_visit(host::host(&listed, headers));
         let site = self.site.as_ref().or_else(routed).ok_or(Reason::UnknownSite)?;
-        let default_host =
-            || edge.site_host.as_deref().or(site.first_host()).and_then(host::without_port);
-        let host = target.host().or_else(default_host).unwrap_or_default();
-        let row = format!("{} {host}{}", site.name, target.path());
+        let row = self.format_row(site, &listed);
         let note = self.notes.get(&row);
         let no_queries = PathQueries::default();
         let queries = self.queries.get(&row).unwrap_or(&no_queries);
-        let full = note.filter(|_| query.any_query).and_then(|note| complete_url(&target, *note));
-        let full_url = full.as_ref().map(Uri::to_string);
-        target = full.unwrap_or(target);
+        let full = note.filter(|_| query.any_query).and_then(|note| complete_url(&listed, *note));
+        let target = full.as_ref().unwrap_or(&listed);
+
         let (mut resolved, probe) =
             resolve_get(edge, sites, site, target.clone(), headers.clone()).await?;
         // Visitors have sent the URLs of a top list, and a function chooses the host of its fetch.
         if !query.any_query && resolved.function.is_none() {
             addresses.insert(KeyAddress::new(site, &resolved.key));
         }
-        let mut by_query = false;
         if query.any_cookie {
             self.paths.select_cookie_variant(edge, &mut resolved, &probe, headers.is_empty());
         }
-        if resolved.variants.is_empty()
-            && query.any_query
-            && let Some(key) = self.paths.find_key(&site.name, &target)
-        {
-            by_query = resource(key).target.contains('?');
-            (resolved.key, resolved.variants) = (key.to_owned(), edge.store.variants(key));
+        let by_query = self.select_any_query(site, target, &mut resolved);
+        let (judged, page) = judge_url(edge, &resolved, &probe, headers.is_empty());
+        let judged = if by_query {
+            Verdict { location: None, ..judged } // it may repeat a client's query
+        } else {
+            blame_tracking(judged, &resolved.key)
+        };
+
+        let assets = match page {
+            Some(page) if query.assets => list_assets(edge, site, target, page).await,
+            _ => Vec::new(),
+        };
+        let (path, key) = (target.path(), &resolved.key);
+        let requests =
+            PathRequests { edge, sites, site, headers, path, key, queries, cached: &self.paths };
+        let parts = match self.targets.get(url.strip_prefix("http://").unwrap_or(url)) {
+            Some(targets) => judge_parts(&requests, targets.clone(), judged.shield.is_some()).await,
+            None => Vec::new(),
+        };
+        Ok(Verdict {
+            site: Some(site.name.clone()),
+            full_url: full.as_ref().map(Uri::to_string),
+            by_query,
+            is_html: judged.is_html.max(note.and_then(|note| note.is_html)),
+            is_file: queries.is_file(target.query().unwrap_or_default(), judged.is_file),
+            assets,
+            parts,
+            ..judged
+        })
+    }
+
+    /// The name of a URL in the top lists.
+    fn format_row(&self, site: &Site, target: &Uri) -> String {
+        let default_host =
+            || self.edge.site_host.as_deref().or(site.first_host()).and_then(host::without_port);
+        let host = target.host().or_else(default_host).unwrap_or_default();
+        format!("{} {host}{}", site.name, target.path())
+    }
+
+    /// If a URL of the top lists is not cached, takes what is cached for its path. Returns whether
+    /// that has a query.
+    fn select_any_query(&self, site: &Site, target: &Uri, resolved: &mut ResolvedUrl<'_>) -> bool {
+        if !self.query.any_query || !resolved.variants.is_empty() {
+            return false;
         }
-        let (mut verdict, page) = judge_url(edge, &resolved, &probe, headers.is_empty());
-        if let Some(page) = page.filter(|_| query.assets) {
-            verdict.assets = list_assets(edge, site, &target, page).await;
-        }
-        if !by_query {
-            blame_tracking(&mut verdict, &resolved.key);
-        }
-        verdict.location.take_if(|_| by_query); // it may repeat a client's query
-        verdict.is_html = verdict.is_html.max(note.and_then(|note| note.is_html));
-        verdict.is_file = queries.is_file(target.query().unwrap_or_default(), verdict.is_file);
-        if let Some(targets) = self.targets.get(url.strip_prefix("http://").unwrap_or(url)) {
-            let requests = PathRequests {
-                edge,
-                sites,
-                site,
-                headers,
-                path: target.path(),
-                key: &resolved.key,
-                queries,
-                cached: &self.paths,
-            };
-            verdict.parts = judge_parts(&requests, targets.clone(), verdict.shield.is_some()).await;
-        }
-        Ok(Verdict { site: Some(site.name.clone()), full_url, by_query, ..verdict })
+        let Some(key) = self.paths.find_key(&site.name, target) else { return false };
+        key.clone_into(&mut resolved.key);
+        resolved.variants = self.edge.store.variants(key);
+        resource(key).target.contains('?')
     }
 }

@@ -2,7 +2,7 @@
 
 import { structuredClone } from "./clone.js";
 import { defineHandler, dispatch, EventTarget, MessageEvent } from "./events.js";
-import { setTimeout } from "./wait.js";
+import { setTimeout } from "./timers.js";
 import { checkInternal, INTERNAL, tagClasses } from "./webidl.js";
 
 export class MessagePort extends EventTarget {

@@ -2,7 +2,7 @@
 
 import host from "./host.js";
 import { shown } from "./console.js";
-import { safely, setWeakTimeout } from "./wait.js";
+import { sleep } from "./wait.js";
 import { isObject, now, tagClasses, toDictionary, toUnsigned } from "./webidl.js";
 
 const PHASES = { NONE: 0, CAPTURING_PHASE: 1, AT_TARGET: 2, BUBBLING_PHASE: 3 };
@@ -145,6 +145,16 @@ export function reportRejection(promise, reason) {
   if (dispatch(globalThis, event)) host.log(3, `unhandled rejection: ${shown(reason)}`);
 }
 
+/** For errors that no caller can catch. @param {() => unknown} run */
+export function safely(run) {
+  try { run(); } catch (error) { reportError(error); }
+}
+
+/** The timer of a request that has ended is dropped silently. @param {Error} error */
+export function reportTimerError(error) {
+  if (!error.message.includes("timed out")) reportError(error);
+}
+
 let abort;
 /** @type {(signal: AbortSignal, run: () => void) => () => void} Calls `run` on abort, before the listeners. The result undoes that. */
 export let watchSignal;
@@ -172,7 +182,8 @@ export class AbortSignal extends EventTarget {
   static abort(reason) { const signal = new AbortSignal(); abort(signal, reason); return signal; }
   static timeout(time) {
     const signal = new AbortSignal();
-    setWeakTimeout(() => abort(signal, new DOMException(`this took more than ${time} ms`, "TimeoutError")), toUnsigned(time, "the timeout"));
+    const expire = () => abort(signal, new DOMException(`this took more than ${time} ms`, "TimeoutError"));
+    sleep(toUnsigned(time, "the timeout"), true, () => safely(expire), reportTimerError);
     return signal;
   }
   static any([...signals]) {

@@ -16,7 +16,8 @@ import { HTMLRewriter } from "./html.js";
 import { getResponseState, receiveRequest, reportUnsupported, Request, Response, toHeaderText } from "./message.js";
 import { prepareMessage } from "./output.js";
 import { watchEnv } from "./unsupported.js";
-import { clearTimeout, MAX_DELAY, setInterval, setTimeout } from "./wait.js";
+import { clearTimeout, setInterval, setTimeout } from "./timers.js";
+import { MAX_DELAY } from "./wait.js";
 
 export { resume } from "./continuations.js";
 export { trackAdoption } from "./forward.js";

@@ -1,8 +1,6 @@
 // What scripts wait for: the edge ends each wait by its number. Timers are waits, too.
 
 import host from "./host.js";
-import { reportError } from "./events.js";
-import { ignore } from "./webidl.js";
 
 /** @import { Callback } from "./webidl.js" */
 
@@ -10,9 +8,6 @@ export const MAX_DELAY = 2 ** 31 - 1; // milliseconds
 
 /** @type {Map<number, { resolve: Callback, reject: Callback }>} */
 export const waits = new Map();
-/** @type {Map<number, { ticket: number, ask: number }>} */
-const timers = new Map();
-let lastTimer = 0;
 
 /** Ends a wait early. Returns whether it was still open. @param {number} ticket @param {number} ask */
 export function withdraw(ticket, ask) {
@@ -39,40 +34,12 @@ export const settle = (ask, error, first, second, third) => {
   if (error === undefined) open.resolve(first, second, third); else open.reject(new TypeError(error));
 };
 
-/** For errors that no caller can catch. @param {Callback} run */
-export function safely(run) {
-  try { run(); } catch (error) { reportError(error); }
-}
-
-/** @param {number} id @param {unknown} delay @param {Callback} run */
-function startTimer(id, delay, run, isWeak = false) {
+/**
+ * Calls `run` after `delay`, or `fail` if the edge refuses. A weak wait ends with its request.
+ * @param {unknown} delay @param {boolean} isWeak @param {Callback} run @param {Callback} fail
+ */
+export function sleep(delay, isWeak, run, fail) {
   const ticket = host.ticket(), ask = host.sleep(ticket, Math.min(Math.max(Number(delay) || 0, 0), MAX_DELAY), isWeak);
-  timers.set(id, { ticket, ask });
-  waits.set(ask, {
-    resolve() { timers.delete(id); safely(run); },
-    reject(error) { timers.delete(id); (error.message.includes("timed out") ? ignore : reportError)(error); },
-  });
-  return id;
-}
-
-/** @param {Callback} run @param {unknown} [delay] @param {unknown[]} values */
-export function setTimeout(run, delay, ...values) {
-  return startTimer(++lastTimer, delay, () => run(...values));
-}
-
-/** @param {Callback} run @param {unknown} [delay] @param {unknown[]} values */
-export function setInterval(run, delay, ...values) {
-  const id = ++lastTimer;
-  const repeat = () => { startTimer(id, Math.max(Number(delay) || 0, 1), repeat); run(...values); };
-  return startTimer(id, delay, repeat);
-}
-
-/** A timer that ends with its request. @param {Callback} run @param {number} delay */
-export function setWeakTimeout(run, delay) { startTimer(++lastTimer, delay, run, true); }
-
-/** @param {number} id */
-export function clearTimeout(id) {
-  const timer = timers.get(id);
-  timers.delete(id);
-  if (timer) withdraw(timer.ticket, timer.ask);
+  waits.set(ask, { resolve: run, reject: fail });
+  return { ticket, ask };
 }

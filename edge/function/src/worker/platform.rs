@@ -46,6 +46,7 @@ const MODULES: &[(&str, &str)] = &[
     ("web/subtle.js", include_str!("../web/subtle.js")),
     ("web/tee.js", include_str!("../web/tee.js")),
     ("web/text.js", include_str!("../web/text.js")),
+    ("web/timers.js", include_str!("../web/timers.js")),
     ("web/transform.js", include_str!("../web/transform.js")),
     ("web/unsupported.js", include_str!("../web/unsupported.js")),
     ("web/url-pattern.js", include_str!("../web/url-pattern.js")),

@@ -89,7 +89,7 @@ pub(super) async fn judge_parts(
         {
             verdict = failure_verdict(Reason::AtShield, None);
         }
-        blame_tracking(&mut verdict, &key);
+        verdict = blame_tracking(verdict, &key);
         let mut query = format_parameter_names(&target.query);
         // A seed needs the values of the parameters, unless the site drops them all.
         if verdict.fix == Some(Fix::Seed) && !key.contains('?') {

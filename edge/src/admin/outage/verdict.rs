@@ -52,12 +52,12 @@ pub(super) fn rule_verdict() -> Verdict {
 }
 
 /// Removes a fix that would save only one value of a click id.
-pub(super) fn blame_tracking(verdict: &mut Verdict, key: &str) {
+pub(super) fn blame_tracking(verdict: Verdict, key: &str) -> Verdict {
     let has_fix = verdict.fix.is_some() || verdict.reason == Reason::Redirect;
-    if !verdict.survives && has_fix && has_tracking_parameter(key) {
-        verdict.fix = None;
-        verdict.reason = Reason::TrackingParameter;
+    if verdict.survives || !has_fix || !has_tracking_parameter(key) {
+        return verdict;
     }
+    Verdict { fix: None, reason: Reason::TrackingParameter, ..verdict }
 }
 
 fn survival_verdict(reason: Reason, remaining: Duration, fix: Option<Fix>) -> Verdict {

@@ -27,7 +27,7 @@ use crate::wire::{
 pub(super) const CPU_EXCEEDED: FunctionError =
     FunctionError::TimedOut("it exceeded the CPU time limit (functions.cpu)");
 
-/// The error for operations of an ended request. `web/wait.js` silently drops timers that fail with
+/// The error for operations of an ended request. `web/events.js` silently drops timers that fail with
 /// it.
 const ENDED: &str = "the request has ended or timed out";
 /// Approximate max bytes of results in a batch.
