@@ -30,7 +30,7 @@ const OTHERS: [&str; 2] = ["/v1/faults", "/v1/nodes/{name}/{path}"];
 
 /// The name and the text of each file.
 fn files() -> Vec<(String, String)> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/console/web");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/tools/console/web");
     let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap());
     entries
         .map(|entry| {

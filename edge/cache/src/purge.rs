@@ -42,7 +42,7 @@
 //! 9. **Free.** `Store::sweep` later drops the purged responses, and then their selectors.
 //!
 //! Other purges join this path:
-//! - The console's form (`deploy/console/src/purges.rs`) begins at step 2. So does a `PURGE`
+//! - The console's form (`deploy/tools/console/src/purges.rs`) begins at step 2. So does a `PURGE`
 //!   request (`edge/proxy/src/request/purge_method.rs`), which is sent once more to wait for edges.
 //! - An edge without a control plane gets purges at its listeners, and begins at step 5.
 //! - A site change (`Purger::purge_paths`) begins at step 6. So does an unsafe method (`invalidate`

@@ -25,7 +25,7 @@ const EDGE_CASES: [(&str, usize, usize); 2] =
 
 #[test]
 fn every_kind_of_advice_has_a_case() {
-    let source = include_str!("../../../deploy/report/src/traffic/remedy.rs");
+    let source = include_str!("../../../deploy/tools/report/src/traffic/remedy.rs");
     let items = syn::parse_file(source).unwrap().items;
     let variants = items.into_iter().find_map(|item| match item {
         syn::Item::Enum(item) if item.ident == "Remedy" => Some(item.variants),

@@ -13,7 +13,7 @@ import { EVENTS, FAILURES, SINCE, buildSeries, buildVerdicts, describeDown } fro
 import { OUTAGE } from './fake-outage.mjs'
 import { FakeTraffic, MARKUP } from './fake-traffic.mjs'
 
-const WEB = path.join(import.meta.dirname, '../../../deploy/console/web')
+const WEB = path.join(import.meta.dirname, '../../../deploy/tools/console/web')
 const TYPES = { html: 'text/html; charset=utf-8', js: 'text/javascript', css: 'text/css', svg: 'image/svg+xml' }
 export const POLICY = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; " +
   "connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; " +

@@ -94,7 +94,7 @@ fn all_builds_share_one_set_of_features() {
     }
     for selection in selections {
         let recompiled = find_recompiled(selection);
-        assert_eq!(recompiled, [""; 0], "{selection}: add the missing features to deploy/features");
+        assert_eq!(recompiled, [""; 0], "{selection}: add the missing features to deploy/tools/features");
     }
 }
 

@@ -100,7 +100,7 @@ pub(crate) fn console_users(source: &Source) -> Option<Breach> {
         return None;
     }
     let line = source.text.lines().position(|line| line.contains("meridian_console"))?;
-    let law = "what commands and the console share is in deploy/report";
+    let law = "what commands and the console share is in deploy/tools/report";
     Some(Breach::new(&source.path, line + 1, "imports the console", law))
 }
 

@@ -139,7 +139,7 @@ pub(crate) fn package(package: &Package) -> Vec<Breach> {
     let want = match package.folder.as_str() {
         "deploy" => "meridian".to_owned(), // the only program
         folder => {
-            let within = folder.strip_prefix("deploy/").unwrap_or(folder);
+            let within = folder.strip_prefix("deploy/tools/").unwrap_or(folder);
             format!("meridian-{}", within.replace('/', "-"))
         }
     };
@@ -156,7 +156,7 @@ pub(crate) fn package(package: &Package) -> Vec<Breach> {
         }
     }
     // That package exists to have unused dependencies.
-    if !inherits(package.manifest.get("lints")) && package.folder != "deploy/features" {
+    if !inherits(package.manifest.get("lints")) && package.folder != "deploy/tools/features" {
         breach("has lints of its own".to_owned(), "lints stand in the root");
     }
     for (name, dependency) in dependencies(&package.manifest) {

@@ -172,10 +172,10 @@ mod tests {
             ("edge/src/a/tests.rs", sleeps, 1),
             ("edge/tests/a.rs", &paused, 0),
             ("tests/cluster/a.rs", sleeps, 1),
-            ("deploy/load/src/a.rs", sleeps, 0),
-            ("deploy/load/tests/a.rs", sleeps, 1),
-            ("deploy/links/src/a.rs", sleeps, 0),
-            ("deploy/links/tests/a.rs", sleeps, 1),
+            ("deploy/tools/load/src/a.rs", sleeps, 0),
+            ("deploy/tools/load/tests/a.rs", sleeps, 1),
+            ("deploy/tools/links/src/a.rs", sleeps, 0),
+            ("deploy/tools/links/tests/a.rs", sleeps, 1),
         ];
         for (path, text, want) in rows {
             let found = found(path, text);

@@ -1,4 +1,4 @@
-// Computes the land of the map: `node deploy/console/land.mjs POLYGONS > deploy/console/web/land.js`
+// Computes the land of the map: `node deploy/tools/console/land.mjs POLYGONS > deploy/tools/console/web/land.js`
 //
 // POLYGONS is "land" of Natural Earth (1:110m, naturalearthdata.com, public domain) as GeoJSON, or as
 // a list of polygons, each with its rings of [longitude, latitude]. A dot is drawn where the middle of
