@@ -10,13 +10,13 @@ use meridian_control_client::traces;
 use meridian_control_client::traces::settings::ProcessInfo;
 use meridian_control_node::trace_context::TraceContext;
 use meridian_report::client::COMMAND_SPAN;
+use meridian_support::error::CommandError;
+use meridian_support::output::print_notice;
 
 use crate::cli::config::ConfigCommand;
 use crate::cli::function::FunctionCommand;
 use crate::cli::{Command, VERSION};
 use crate::commands::run::traces::FLUSH_TIMEOUT;
-use crate::error::CommandError;
-use crate::output::print_notice;
 
 /// Runs a command, and records it if it changes something.
 pub(crate) fn run_traced(

@@ -2,6 +2,7 @@
 //!
 //! The exceptions:
 //! - [`run`]: `edge`, `origin`, `control`, `front` and `hold`
+//! - `up`, `demo` and `tune` are crates in `deploy/tools`
 //! - [`manual`]: `help` · [`install`]: `completions` and `man`
 //! - [`publish`] also has `rollback`, and [`trust`] has `untrust`
 
@@ -11,7 +12,6 @@ pub(crate) mod certificate;
 pub(crate) mod check;
 pub(crate) mod config;
 pub(crate) mod console;
-pub(crate) mod demo;
 pub(crate) mod explain;
 pub(crate) mod function;
 pub(crate) mod host;
@@ -41,6 +41,4 @@ pub(crate) mod status;
 pub(crate) mod stop;
 pub(crate) mod traffic;
 pub(crate) mod trust;
-pub(crate) mod tune;
-pub(crate) mod up;
 pub(crate) mod upgrade;

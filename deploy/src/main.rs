@@ -1,38 +1,19 @@
 //! The `meridian` program: a local CDN, single nodes, and commands for a cluster.
 //!
 //! - [`cli`] the arguments · [`commands`] what each command does
-//! - [`target`] the cluster or edge that a command addresses · [`discovery`] finds a running one ·
-//!   [`cluster`] its description · [`topology`] its nodes, for reports
-//! - [`retry`] repeats calls to it · [`command_trace`] traces them
-//! - [`url_list`] files of URLs · [`visit`] a browser's recorded requests
-//! - [`reachable`] the address of a listener for others
-//! - [`local_authority`] certificates for `localhost`
-//! - [`telemetry`] the log of a node · [`service_manager`] notifies systemd
-//! - [`output`], [`table`], [`numbers`] results · [`error`] exit codes
+//! - [`command_trace`] traces their calls
 //!
-//! The logic of nodes is in the crate of each role, and that of reports in `meridian_report`.
+//! `up`, `demo` and `tune` are crates in `deploy/tools`, and what commands share is in
+//! `meridian_support`. The logic of nodes is in the crate of each role, and that of reports in
+//! `meridian_report`.
 
 mod cli;
-mod cluster;
 mod command_trace;
 mod commands;
-mod discovery;
-mod error;
-mod local_authority;
-mod numbers;
-mod output;
-mod reachable;
-mod retry;
-mod running_edges;
 #[cfg(test)]
+#[path = "../tools/support/src/scripted.rs"]
+#[expect(dead_code, reason = "only the tests of that crate use all of it")]
 mod scripted;
-mod service_manager;
-mod table;
-mod target;
-mod telemetry;
-mod topology;
-mod url_list;
-mod visit;
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -41,19 +22,18 @@ use clap::{FromArgMatches, Parser};
 use meridian_config::edge::Edge;
 use meridian_control_node::reload::Reloader;
 use meridian_features as _;
+use meridian_support::error::{CommandError, error_chain};
+use meridian_support::output::{print_notice, write_text};
 
 use crate::cli::node::EdgeArgs;
 use crate::cli::{Cli, Command};
 use crate::commands::run::edge_flags;
 use crate::commands::run::reload::load_config;
 use crate::commands::{
-    api, backup, certificate, check, config, console, demo, explain, function, host, identity,
-    init, install, invite, join, load, logs, manual, net, node, open, outage, password, publish,
-    purge, region, reload, restore, run, seed, sign, site, status, stop, traffic, trust, tune, up,
-    upgrade,
+    api, backup, certificate, check, config, console, explain, function, host, identity, init,
+    install, invite, join, load, logs, manual, net, node, open, outage, password, publish, purge,
+    region, reload, restore, run, seed, sign, site, status, stop, traffic, trust, upgrade,
 };
-use crate::error::{CommandError, error_chain};
-use crate::output::{print_notice, write_text};
 
 /// mimalloc, which is faster than glibc's allocator.
 #[global_allocator]
@@ -63,7 +43,7 @@ fn main() -> ExitCode {
     let is_worker = std::env::args_os().nth(1).is_some_and(|command| command == "function-worker");
     let is_child =
         is_worker || std::env::args_os().any(|it| it == "--supervised" || it == "--detached");
-    run::signals::ignore_harmless_signals(!is_child);
+    meridian_support::signals::ignore_harmless_signals(!is_child);
     // Edges start function workers often, so skip the full parsing of the command line for them.
     if is_worker {
         return meridian_edge_function::worker::run();
@@ -107,8 +87,8 @@ fn dispatch(command: Command) -> Result<(), CommandError> {
         meridian_config::own_paths::start_recording();
     }
     match command {
-        Command::Up(args) => up::run_up(&args),
-        Command::Tune(args) => tune::run_tune(&args),
+        Command::Up(args) => meridian_up::run::run_up(&args),
+        Command::Tune(args) => meridian_tune::run::run_tune(&args),
         Command::Edge(args) => {
             run::run_node(edge_config(&args)?, &args.process, |reloader, stop| {
                 run::edge::run_edge(reloader, &args, stop)
@@ -161,7 +141,7 @@ fn dispatch(command: Command) -> Result<(), CommandError> {
         Command::Certificate(args) => certificate::run_certificate(&args),
         Command::Backup(args) => backup::backup(&args),
         Command::Restore(args) => restore::restore(&args),
-        Command::Demo(args) => demo::demo(&args),
+        Command::Demo(args) => meridian_demo::run::run_demo(&args),
         Command::Completions(args) => install::print_completions(&args),
         Command::Man(args) => install::write_man_pages(&args),
         Command::Help(args) => manual::print_help(&args),

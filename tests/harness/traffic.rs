@@ -20,7 +20,7 @@ pub async fn check_causes(admin: &str) -> u64 {
     let count = |value: &Value| value.as_u64().unwrap();
     let by_cause: u64 = requests["by_cause"].as_object().unwrap().values().map(count).sum();
     let by_outcome: u64 = forwarded.iter().map(|name| count(&requests["by_outcome"][name])).sum();
-    let read = async |name| metric(admin, name).await as u64;
+    let read = async |name| metric(admin, name).await.to_string().parse::<u64>().unwrap();
     let clients = read("edge_client_requests_total").await;
     let without_cause = clients - read("edge_client_hits_total").await - by_cause;
     let local = count(&requests["total"]) - count(&requests["hits"]) - by_outcome;

@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use meridian_config::network::Network;
 use meridian_config::units::HumanDuration;
-
-use crate::cli::target::TargetArgs;
+use meridian_support::args::TargetArgs;
 
 /// `meridian sign`.
 #[derive(Debug, Args)]

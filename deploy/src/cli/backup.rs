@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-
-use crate::cli::target::TargetArgs;
+use meridian_support::args::TargetArgs;
 
 /// `meridian backup`.
 #[derive(Debug, Args)]

@@ -2,8 +2,7 @@
 
 use clap::{Args, Subcommand};
 use meridian_config::units::{HumanDuration, SiteName};
-
-use crate::cli::target::TargetArgs;
+use meridian_support::args::TargetArgs;
 
 /// `meridian certificate`.
 #[derive(Debug, Args)]

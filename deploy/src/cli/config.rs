@@ -1,8 +1,7 @@
 //! Arguments of `meridian config`.
 
 use clap::{Args, Subcommand, ValueEnum};
-
-use crate::cli::target::TargetArgs;
+use meridian_support::args::TargetArgs;
 
 /// `meridian config`.
 #[derive(Debug, Args)]

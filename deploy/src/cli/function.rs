@@ -7,8 +7,7 @@ use meridian_config::origin_url::OriginUrl;
 use meridian_config::places::parse_region;
 use meridian_config::units::{HumanDuration, Ratio, Region};
 use meridian_control_wire::wait::PurgeWait;
-
-use crate::cli::target::TargetArgs;
+use meridian_support::args::TargetArgs;
 
 /// `meridian function`.
 #[derive(Debug, Args)]

@@ -6,8 +6,7 @@ use clap::{Args, Subcommand};
 use meridian_config::places::parse_region;
 use meridian_config::units::{HumanDuration, Region};
 use meridian_control_wire::join::JoinRole;
-
-use crate::cli::target::TargetArgs;
+use meridian_support::args::TargetArgs;
 
 /// `meridian host`.
 #[derive(Debug, Args)]

@@ -10,8 +10,7 @@ use meridian_config::places::parse_region;
 use meridian_config::units::{HumanDuration, NodeName, Region};
 use meridian_control_wire::base_url::BaseUrl;
 use meridian_control_wire::join::JoinRole;
-
-use crate::cli::target::TargetArgs;
+use meridian_support::args::TargetArgs;
 
 /// `meridian init`.
 #[derive(Debug, Args)]

@@ -15,9 +15,7 @@ use meridian_load::policies::Policy;
 use meridian_load::region_shares::RegionShares;
 use meridian_load::sizes::SizeDistribution;
 use meridian_load::ttls::TtlDistribution;
-
-use crate::cli::target::TargetArgs;
-use crate::cli::visit::VisitArgs;
+use meridian_support::args::{TargetArgs, VisitArgs};
 
 /// `meridian load`.
 #[derive(Debug, Args)]

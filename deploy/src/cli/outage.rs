@@ -4,10 +4,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 use meridian_config::units::HumanDuration;
+use meridian_support::args::{TrafficSource, VisitArgs};
 
 use crate::cli::load::parse_percentage;
-use crate::cli::traffic::TrafficSource;
-use crate::cli::visit::VisitArgs;
 
 /// `meridian outage`.
 #[derive(Debug, Args)]

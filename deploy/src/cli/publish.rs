@@ -6,8 +6,7 @@ use clap::Args;
 use meridian_config::pattern::PathPattern;
 use meridian_config::units::HumanDuration;
 use meridian_control_wire::wait::PurgeWait;
-
-use crate::cli::target::TargetArgs;
+use meridian_support::args::TargetArgs;
 
 /// `meridian publish`.
 #[derive(Debug, Args)]

@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use clap::{ArgGroup, Args, Subcommand};
 use meridian_config::units::HumanDuration;
 use meridian_control_wire::wait::PurgeWait;
-
-use crate::cli::target::{SingleEdgeArgs, TargetArgs};
+use meridian_support::args::{SingleEdgeArgs, TargetArgs};
 
 /// `meridian purge`.
 #[derive(Debug, Args)]

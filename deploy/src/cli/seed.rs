@@ -7,9 +7,7 @@ use clap::{ArgGroup, Args};
 use meridian_config::places::parse_region;
 use meridian_config::units::{HumanDuration, Region};
 use meridian_control_wire::seed::{MAX_OUTAGE_SECONDS, RATES};
-
-use crate::cli::target::{SingleEdgeArgs, TargetArgs};
-use crate::cli::visit::VisitArgs;
+use meridian_support::args::{SingleEdgeArgs, TargetArgs, VisitArgs};
 
 /// `meridian seed`.
 #[derive(Debug, Args)]

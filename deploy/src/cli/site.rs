@@ -8,9 +8,9 @@ use meridian_config::host_pattern::HostPattern;
 use meridian_config::origin_url::{OriginRef, OriginUrl};
 use meridian_config::preset::Preset;
 use meridian_config::units::{HumanDuration, Region, SiteName};
+use meridian_support::args::{SingleEdgeArgs, TargetArgs};
 
 use crate::cli::load::parse_percentage;
-use crate::cli::target::{SingleEdgeArgs, TargetArgs};
 
 /// `meridian site`.
 #[derive(Debug, Args)]

@@ -5,10 +5,8 @@ use std::num::{NonZeroU16, NonZeroU64};
 
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand, ValueEnum};
-use meridian_config::units::SiteName;
 use meridian_control_wire::traffic::{Cause, TopList};
-
-use crate::cli::target::{SingleEdgeArgs, TargetArgs};
+use meridian_support::args::TrafficSource;
 
 /// `meridian traffic`.
 #[derive(Debug, Args)]
@@ -38,17 +36,6 @@ pub(crate) enum TrafficCommand {
     Top(TopArgs),
     /// Print the requests of all edges as they happen, until Ctrl-C
     Tail(TailArgs),
-}
-
-/// The site and the edges to query.
-#[derive(Debug, Args)]
-pub(crate) struct TrafficSource {
-    /// The name of a site [default: all sites]
-    pub(crate) site: Option<SiteName>,
-    #[command(flatten)]
-    pub(crate) single: SingleEdgeArgs,
-    #[command(flatten)]
-    pub(crate) target: TargetArgs,
 }
 
 /// `meridian traffic top`.

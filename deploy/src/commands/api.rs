@@ -1,8 +1,9 @@
 //! `meridian api`: prints the API of nodes as an OpenAPI document.
 
+use meridian_support::error::CommandError;
+use meridian_support::output::write_text;
+
 use crate::cli::{ApiArgs, ApiRole};
-use crate::error::CommandError;
-use crate::output::write_text;
 
 /// Prints the document of this version; needs no running node.
 pub(crate) fn print_openapi(args: &ApiArgs) -> Result<(), CommandError> {

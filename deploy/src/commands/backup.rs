@@ -10,14 +10,14 @@ use meridian_control_tls::site_tls::CERT_PREFIX;
 use meridian_control_wire::join::ClusterBackup;
 use meridian_report::client::Client;
 use meridian_report::client::error::ClientError;
+use meridian_support::error::{CommandError, error_chain};
+use meridian_support::output::{Format, print_notice, write_result, write_text};
+use meridian_support::runtime::runtime;
+use meridian_support::target::Target;
 use serde_json::json;
 
 use crate::cli::backup::BackupArgs;
 use crate::commands::backup::format::{Backup, file_error};
-use crate::commands::run::runtime;
-use crate::error::{CommandError, error_chain};
-use crate::output::{Format, print_notice, write_result, write_text};
-use crate::target::Target;
 
 /// Writes a backup of the control plane to a file.
 pub(crate) fn backup(args: &BackupArgs) -> Result<(), CommandError> {

@@ -6,17 +6,17 @@ use meridian_control_node::sys;
 use meridian_control_wire::replica_status::{CertificateStatus, ReplicaStatus};
 use meridian_report::client::Client;
 use meridian_report::client::error::ClientError;
+use meridian_support::args::TargetArgs;
+use meridian_support::error::CommandError;
+use meridian_support::output::{Format, write_result};
+use meridian_support::retry::retry_call;
+use meridian_support::runtime::runtime;
+use meridian_support::target::Target;
 use serde_json::json;
 use tokio::time::sleep;
 
 use crate::cli::certificate::{CertificateArgs, CertificateCommand, RenewArgs};
-use crate::cli::target::TargetArgs;
-use crate::commands::run::runtime;
 use crate::commands::status::certificates::format_acme;
-use crate::error::CommandError;
-use crate::output::{Format, write_result};
-use crate::retry::retry_call;
-use crate::target::Target;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 

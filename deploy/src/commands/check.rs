@@ -25,6 +25,10 @@ use meridian_control_tls::error::TlsError;
 use meridian_control_tls::local_ca::LocalCa;
 use meridian_control_tls::roots;
 use meridian_report::client::Client;
+use meridian_support::error::CommandError;
+use meridian_support::output::{Format, write_result};
+use meridian_support::runtime::runtime;
+use meridian_support::service_manager::local_url;
 use serde::Serialize;
 
 use crate::cli::CheckArgs;
@@ -32,10 +36,6 @@ use crate::commands::check::function::check_function;
 use crate::commands::check::secrets::{describe_node_secrets, describe_site_secrets};
 use crate::commands::check::start::check_start;
 use crate::commands::run::edge::list_acme_warnings;
-use crate::commands::run::runtime;
-use crate::error::CommandError;
-use crate::output::{Format, write_result};
-use crate::service_manager::local_url;
 
 /// The result for all files.
 #[derive(Debug, Serialize)]

@@ -4,21 +4,28 @@
 
 mod assign;
 mod example;
-pub(crate) mod site;
 
 use std::io::{self, Read};
 use std::path::Path;
 
-use http::StatusCode;
 use meridian_config::parse_limits::check_parse_limits;
-use meridian_config::stored_site::upgrade_site;
 use meridian_config::text::{read_all_text, read_text_file, typography_hint};
 use meridian_config::violation::describe_toml_error;
 use meridian_control_wire::register::{Conflict, Conflicts, NewValue, Register};
+use meridian_report::client::encode_query;
 use meridian_report::client::error::ClientError;
-use meridian_report::client::{Client, encode_query};
-use meridian_report::sites::SITE_PREFIX;
-use serde::{Deserialize, Serialize};
+use meridian_support::error::CommandError;
+use meridian_support::output::{Format, print_notice, write_result};
+use meridian_support::registers::{
+    MAX_FILE_SIZE, TaggedRegister, fetch_ap_etag, fetch_effective, parse_register, register_path,
+    write_register,
+};
+use meridian_support::running_site::{check_register, find_running_site};
+use meridian_support::runtime::runtime;
+use meridian_support::site_home::Home;
+use meridian_support::site_loss::check_change;
+use meridian_support::table::Table;
+use meridian_support::target::Target;
 use serde_json::{Value, json};
 
 use crate::cli::config::{
@@ -27,26 +34,6 @@ use crate::cli::config::{
 };
 use crate::commands::config::assign::assign_field;
 use crate::commands::config::example::print_example;
-use crate::commands::config::site::{check_register, find_running_site};
-use crate::commands::run::runtime;
-use crate::commands::site::home::Home;
-use crate::commands::site::loss::check_change;
-use crate::error::CommandError;
-use crate::output::{Format, print_notice, write_result};
-use crate::table::Table;
-use crate::target::Target;
-
-/// Max size of a file with a value: sixteen times the largest value that the control plane accepts.
-pub(crate) const MAX_FILE_SIZE: u64 = 16 << 20;
-
-/// A register with its entity tag.
-#[derive(Debug, Serialize)]
-pub(crate) struct TaggedRegister {
-    #[serde(flatten)]
-    register: Register,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    etag: Option<String>,
-}
 
 /// Runs the command.
 pub(crate) fn run_config(args: &ConfigArgs) -> Result<(), CommandError> {
@@ -128,66 +115,6 @@ fn run_set(args: &ConfigSetArgs) -> Result<(), CommandError> {
     })
 }
 
-/// The value of `key` with its entity tag. Falls back to the site in the edges' configuration
-/// files.
-pub(crate) async fn fetch_effective(
-    target: &Target,
-    key: &str,
-) -> Result<(Value, Option<String>), CommandError> {
-    if let Some(found) = fetch_value(&target.control, key).await? {
-        return Ok(found);
-    }
-    let from_file = find_running_site(target, key, true).await?;
-    Ok((from_file.map_or_else(|| json!({}), |(_edge, site)| site), None))
-}
-
-/// The value of `key` in the control plane with its entity tag, if there is one.
-pub(crate) async fn fetch_value(
-    control: &Client,
-    key: &str,
-) -> Result<Option<(Value, Option<String>)>, CommandError> {
-    match control.get_with_etag(&register_path(key)).await {
-        Ok((register, etag)) => match parse_register(register, etag)? {
-            TaggedRegister { register: Register::Single(single), etag } => {
-                let is_site = key.starts_with(SITE_PREFIX);
-                Ok(Some((if is_site { upgrade_site(single.value) } else { single.value }, etag)))
-            }
-            TaggedRegister { register: Register::Conflict(_), .. } => Err(conflict_error(key)),
-        },
-        Err(error) if error.is_not_found() => Ok(None),
-        Err(error) => Err(error.into()),
-    }
-}
-
-fn conflict_error(key: &str) -> CommandError {
-    CommandError::Failed(format!(
-        "{key} has conflicting values: see `meridian config conflicts`, then use `meridian config \
-         resolve {key}`"
-    ))
-}
-
-/// In `ap` mode, the entity tag of the value that a write replaces: a write without it would create
-/// a conflict. `None` if there is no value, or the replicas use `cp` mode.
-pub(crate) async fn fetch_ap_etag(
-    control: &Client,
-    key: &str,
-) -> Result<Option<String>, CommandError> {
-    let (register, etag) = match control.get_with_etag(&register_path(key)).await {
-        Ok(found) => found,
-        Err(ClientError::Rejected { status, .. }) if status == StatusCode::NOT_FOUND => {
-            return Ok(None);
-        }
-        Err(error) => return Err(error.into()),
-    };
-    let found = parse_register(register, etag)?;
-    if let Register::Conflict(_) = found.register {
-        return Err(conflict_error(key));
-    }
-    // Only `cp` mode has numeric entity tags.
-    let is_number = |tag: &String| tag.trim_matches('"').parse::<u64>().is_ok();
-    Ok(found.etag.filter(|tag| !is_number(tag)))
-}
-
 fn list_conflicts(args: &ConfigConflictsArgs) -> Result<(), CommandError> {
     let target = Target::discover(&args.target)?;
     let found: Conflicts = runtime(1)?.block_on(target.control.get("/v1/conflicts"))?;
@@ -246,40 +173,6 @@ fn resolve_conflict(args: &ConfigResolveArgs) -> Result<(), CommandError> {
     })
 }
 
-/// Writes the register.
-pub(crate) async fn write_register(
-    control: &Client,
-    key: &str,
-    value: &Value,
-    if_match: Option<&str>,
-) -> Result<TaggedRegister, CommandError> {
-    let body = json!({ "value": value });
-    match control.put_if(&register_path(key), &body, if_match).await {
-        Ok((register, etag)) => parse_register(register, etag),
-        Err(error) if is_conflict(&error) => {
-            print_notice(&format!(
-                "it was changed meanwhile: read it again with `meridian config get {key}`"
-            ));
-            Err(error.into())
-        }
-        Err(error) => Err(error.into()),
-    }
-}
-
-fn is_conflict(error: &ClientError) -> bool {
-    matches!(error, ClientError::Rejected { code: Some(code), .. } if code == "rev_conflict")
-}
-
-pub(crate) fn register_path(key: &str) -> String {
-    format!("/v1/config/{}", encode_query(key))
-}
-
-fn parse_register(register: Value, etag: Option<String>) -> Result<TaggedRegister, CommandError> {
-    let register = Register::deserialize(register);
-    let register = register.map_err(|error| CommandError::Failed(error.to_string()))?;
-    Ok(TaggedRegister { register, etag })
-}
-
 /// Formats the value, or the entire register if it has conflicting values.
 fn format_value(register: &Register) -> String {
     match register {
@@ -326,12 +219,12 @@ mod tests {
 
     use meridian_control_wire::register::Conflicts;
     use meridian_report::client::Client;
+    use meridian_support::registers::{
+        fetch_ap_etag, parse_register, register_path, write_register,
+    };
     use serde_json::{Value, json};
 
-    use super::{
-        fetch_ap_etag, format_conflicts, format_value, parse_register, read_value, register_path,
-        write_register,
-    };
+    use super::{format_conflicts, format_value, read_value};
     use crate::scripted::{Reaction, Scripted};
 
     #[test]

@@ -1,29 +1,27 @@
 //! `meridian console`: the web console of a cluster, as a process of its own.
 
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
-use meridian_config::hex;
 use meridian_config::shared::Level;
 use meridian_console::load_tests::LoadCommand;
 use meridian_console::{Settings, bind};
 use meridian_control_node::tokens::read_secret;
 use meridian_report::cluster::DescribeCluster;
+use meridian_support::args::DEFAULT_DIR;
+use meridian_support::console_key::{login_link, new_key};
+use meridian_support::discovery::Search;
+use meridian_support::error::CommandError;
+use meridian_support::output::{print_notice, tolerate_failed_output, write_text};
+use meridian_support::reachable::{check_addr_free, reachable_addr};
+use meridian_support::runtime::runtime;
+use meridian_support::signals::{Signals, on_stdin_closed};
+use meridian_support::topology::{describe_dir, follow_cluster};
+use meridian_support::{discovery, telemetry};
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::console::ConsoleArgs;
-use crate::cli::target::DEFAULT_DIR;
-use crate::commands::run::{Signals, check_addr_free, on_stdin_closed, runtime};
-use crate::discovery::{self, Search};
-use crate::error::CommandError;
-use crate::output::{print_notice, tolerate_failed_output, write_text};
-use crate::reachable::reachable_addr;
-use crate::telemetry;
-use crate::topology::{describe_dir, follow_cluster};
-
-/// Random bytes in a key: too many to be guessed, and few enough for a link.
-const KEY_BYTES: usize = 16;
 
 /// Runs the console until a signal.
 pub(crate) fn run_console(args: &ConsoleArgs) -> Result<(), CommandError> {
@@ -82,12 +80,6 @@ pub(crate) fn run_console(args: &ConsoleArgs) -> Result<(), CommandError> {
     })
 }
 
-/// The link that passes the key to a browser. The key is in the fragment, so it is not sent to the
-/// server.
-pub(crate) fn login_link(url: &str, key: &str) -> String {
-    format!("{url}/#{key}")
-}
-
 /// Reads the key from a file. Its characters are restricted, because the page must distinguish it
 /// from a route in the URL fragment.
 fn read_key(file: &Path) -> Result<String, String> {
@@ -97,12 +89,6 @@ fn read_key(file: &Path) -> Result<String, String> {
         return Ok(key);
     }
     Err("must contain only letters, digits, - and _: the key is part of the link".to_owned())
-}
-
-/// Generates a random console key.
-pub(crate) fn new_key() -> String {
-    let bytes: [u8; KEY_BYTES] = rand::random();
-    hex::encode(&bytes)
 }
 
 /// Returns the callback that describes the cluster to the console.
@@ -129,15 +115,4 @@ fn load_command(args: &ConsoleArgs) -> LoadCommand {
             (None, None) => Vec::new(),
         };
     LoadCommand { program, arguments }
-}
-
-/// The file with the key of the console that an `up` runs.
-pub(crate) fn key_file(dir: &Path) -> PathBuf {
-    dir.join("console-key")
-}
-
-/// The redirect page through which `meridian open` passes a link with the console key or a
-/// rehearsal token to a browser.
-pub(crate) fn page_file(dir: &Path) -> PathBuf {
-    dir.join("console.html")
 }

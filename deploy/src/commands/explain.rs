@@ -14,18 +14,18 @@ use meridian_report::explain::wording::{
 };
 use meridian_report::explain::{Explanations, explain_url};
 use meridian_report::url_input;
+use meridian_support::cluster::Cluster;
+use meridian_support::edges::connect_single;
+use meridian_support::error::CommandError;
+use meridian_support::function_names::short_name;
+use meridian_support::output::{Format, print_notice, write_result};
+use meridian_support::runtime::runtime;
+use meridian_support::target::Target;
+use meridian_support::target::single_edge::SingleEdge;
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::cli::ExplainArgs;
-use crate::cluster::Cluster;
-use crate::commands::function::names::short_name;
-use crate::commands::run::runtime;
-use crate::commands::traffic::edges::connect_single;
-use crate::error::CommandError;
-use crate::output::{Format, print_notice, write_result};
-use crate::target::Target;
-use crate::target::single_edge::SingleEdge;
 
 /// Queries the edges and prints their responses.
 pub(crate) fn explain(args: &ExplainArgs) -> Result<(), CommandError> {

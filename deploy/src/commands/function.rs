@@ -1,8 +1,7 @@
 //! `meridian function`: tests, deploys and rolls back the edge function of a site.
 //!
-//! [`module`] the source file · [`local_run`] runs one request locally · [`versions`] the version
-//! history of a site · [`names`] short version names · [`site_function`] changes the active version
-//! · [`rollout`] waits for the edges · [`logs`] the function's log
+//! [`local_run`] runs one request locally · [`versions`] the version history of a site ·
+//! [`site_function`] changes the active version · [`rollout`] waits for the edges · [`logs`] the function's log
 //!
 //! # Invariants
 //! - The code is in the control plane before a site refers to it, and stays there while a site can
@@ -10,26 +9,24 @@
 
 mod local_run;
 mod logs;
-pub(crate) mod module;
-pub(crate) mod names;
 mod rollout;
 mod site_function;
 mod versions;
 
 use meridian_report::sites::SITE_PREFIX;
+use meridian_support::error::CommandError;
+use meridian_support::function_module::Module;
+use meridian_support::output::{Format, write_result};
+use meridian_support::runtime::runtime;
+use meridian_support::site_home::Home;
+use meridian_support::target::Target;
 
 use crate::cli::function::{
     FunctionArgs, FunctionCommand, FunctionDeployArgs, FunctionListArgs, FunctionRollbackArgs,
 };
-use crate::commands::function::module::Module;
 use crate::commands::function::rollout::{Rollout, fetch_views};
 use crate::commands::function::site_function::{Change, SiteFunction};
 use crate::commands::function::versions::{Versions, format_versions};
-use crate::commands::run::runtime;
-use crate::commands::site::home::Home;
-use crate::error::CommandError;
-use crate::output::{Format, write_result};
-use crate::target::Target;
 
 /// Runs the command.
 pub(crate) fn run_function(args: &FunctionArgs) -> Result<(), CommandError> {
@@ -44,7 +41,7 @@ pub(crate) fn run_function(args: &FunctionArgs) -> Result<(), CommandError> {
 
 fn deploy_function(args: &FunctionDeployArgs) -> Result<(), CommandError> {
     let module = Module::read(&args.file)?;
-    let env = module::parse_env(&args.env)?;
+    let env = meridian_support::function_module::parse_env(&args.env)?;
     let target = Target::find(&args.rollout.target)?;
     let outcome = runtime(1)?.block_on(async {
         module.check().await?;

@@ -17,6 +17,11 @@ use std::time::Duration;
 
 use meridian_config::units::Region;
 use meridian_control_wire::join::JoinRole;
+use meridian_support::error::CommandError;
+use meridian_support::output::{Format, print_notice, write_result};
+use meridian_support::runtime::runtime;
+use meridian_support::signals::Signals;
+use meridian_support::target::Target;
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::sleep;
@@ -26,10 +31,6 @@ use crate::cli::join::NewNodeArgs;
 use crate::commands::host::settings::format_join;
 use crate::commands::invite::{build_request, count_valid_seconds, create_invitation};
 use crate::commands::join::new_node::NewNode;
-use crate::commands::run::{Signals, runtime};
-use crate::error::CommandError;
-use crate::output::{Format, print_notice, write_result};
-use crate::target::Target;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -1,21 +1,13 @@
 //! `meridian identity`: creates, lists and renews the certificates for mTLS between nodes.
 
-pub(crate) mod node_certificates;
-
 use std::path::Path;
 
 use meridian_config::identity::IdentityConfig;
+use meridian_support::error::CommandError;
+use meridian_support::node_certificates::{CA_NAME, CertDir, DAY, NodeCert};
+use meridian_support::output::{Format, write_result};
 
 use crate::cli::identity::{IdentityAction, IdentityArgs};
-use crate::commands::identity::node_certificates::{CA_NAME, CertDir, DAY, IssueError, NodeCert};
-use crate::error::{CommandError, error_chain};
-use crate::output::{Format, write_result};
-
-impl From<IssueError> for CommandError {
-    fn from(error: IssueError) -> Self {
-        Self::Failed(error_chain(&error))
-    }
-}
 
 /// Creates, lists and renews certificates.
 pub(crate) fn run_identity(args: &IdentityArgs) -> Result<(), CommandError> {

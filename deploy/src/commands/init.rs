@@ -11,15 +11,16 @@ use meridian_control::joins::directory::{
 use meridian_control_node::sys;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::join::JoinRole;
+use meridian_support::error::CommandError;
+use meridian_support::node_certificates::CertDir;
+use meridian_support::output::print_notice;
 use serde_json::json;
 
 use crate::cli::join::InitArgs;
-use crate::commands::identity::node_certificates::CertDir;
 use crate::commands::init::restore::Source;
 use crate::commands::join::new_node::NewNode;
-use crate::commands::join::node_config::{self, ACME_ROOTS, FIRST_REPLICA, to_failure};
-use crate::error::CommandError;
-use crate::output::print_notice;
+use crate::commands::join::node_config;
+use crate::commands::join::node_config::{ACME_ROOTS, FIRST_REPLICA, to_failure};
 
 /// Creates a cluster with one replica, or restores one.
 pub(crate) fn init_cluster(args: &InitArgs) -> Result<(), CommandError> {

@@ -2,9 +2,10 @@
 
 use std::io::{self, Write};
 
+use meridian_support::error::CommandError;
+
 use crate::cli::help::build_command;
 use crate::cli::install::{CompletionsArgs, ManArgs};
-use crate::error::CommandError;
 
 /// Prints the completions of a shell.
 pub(crate) fn print_completions(args: &CompletionsArgs) -> Result<(), CommandError> {

@@ -5,13 +5,13 @@ use std::num::{NonZeroU16, NonZeroU32};
 use meridian_config::units::{HumanDuration, Region};
 use meridian_control_wire::join::{InviteRequest, InviteResponse, JoinRole};
 use meridian_report::text::quote_word;
+use meridian_support::error::CommandError;
+use meridian_support::output::{Format, print_notice, write_result};
+use meridian_support::retry::retry_call;
+use meridian_support::runtime::runtime;
+use meridian_support::target::Target;
 
 use crate::cli::join::InviteArgs;
-use crate::commands::run::runtime;
-use crate::error::CommandError;
-use crate::output::{Format, print_notice, write_result};
-use crate::retry::retry_call;
-use crate::target::Target;
 
 /// Creates an invitation, and prints the `meridian join` command. Everything else goes to standard
 /// error, so the output can be piped to `ssh`.

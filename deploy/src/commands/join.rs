@@ -22,13 +22,13 @@ use meridian_control_tls::authority::new_key;
 use meridian_control_wire::base_url::BaseUrl;
 use meridian_control_wire::join::{JoinRequest, JoinResponse, JoinRole, SHIELD_ROLE};
 use meridian_report::client::Client;
+use meridian_support::error::CommandError;
+use meridian_support::retry::retry_call;
+use meridian_support::runtime::runtime;
 
 use crate::cli::join::{JoinArgs, JoinOptions};
 use crate::commands::join::new_node::NewNode;
 use crate::commands::join::node_config::{Listeners, to_failure};
-use crate::commands::run::runtime;
-use crate::error::CommandError;
-use crate::retry::retry_call;
 
 const MAX_TOKEN_FILE: u64 = 4_096;
 

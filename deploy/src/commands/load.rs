@@ -5,12 +5,10 @@ mod plan;
 mod steering;
 
 use std::fs::Metadata;
-use std::io;
 use std::mem::take;
 use std::num::{NonZeroU32, NonZeroUsize};
 use std::path::Path;
-use std::process;
-use std::thread;
+use std::{io, process, thread};
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use meridian_config::text::{read_all_text, read_text_file};
@@ -38,6 +36,14 @@ use meridian_load::thresholds::Thresholds;
 use meridian_load::timeline::Step;
 use meridian_report::client::{Client, load_cluster_ca};
 use meridian_report::url_input::check_host;
+use meridian_support::error::CommandError;
+use meridian_support::output::{
+    Format, print_notice, warn_of_debug_build, write_file, write_result, write_text,
+};
+use meridian_support::runtime::runtime;
+use meridian_support::signals::{Signals, on_stdin_closed};
+use meridian_support::target::{EdgeAddress, Target};
+use meridian_support::visit::Visitors;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::task::JoinSet;
@@ -49,13 +55,6 @@ use crate::cli::load::{
 };
 use crate::commands::load::paths::{HostPaths, discover_paths, read_paths, read_sitemap};
 use crate::commands::load::steering::find_entrance;
-use crate::commands::run::{Signals, on_stdin_closed, runtime};
-use crate::error::CommandError;
-use crate::output::{
-    Format, print_notice, warn_of_debug_build, write_file, write_result, write_text,
-};
-use crate::target::{EdgeAddress, Target};
-use crate::visit::Visitors;
 
 /// Runs the command.
 pub(crate) fn run_load(args: LoadArgs) -> Result<(), CommandError> {
@@ -554,8 +553,9 @@ impl Progress for JsonProgress {
 
 #[cfg(test)]
 mod tests {
+    use meridian_support::target::EdgeAddress;
+
     use super::{external_regions, group_edges, split_off_others};
-    use crate::target::EdgeAddress;
 
     fn edge(name: &str, region: &str) -> EdgeAddress {
         EdgeAddress {

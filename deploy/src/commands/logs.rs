@@ -6,11 +6,13 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::Duration;
 
+use meridian_support::args::DEFAULT_DIR;
+use meridian_support::discovery;
+use meridian_support::discovery::Search;
+use meridian_support::error::CommandError;
+use meridian_support::output::{escape_line, print_notice, write_text};
+
 use crate::cli::LogsArgs;
-use crate::cli::target::DEFAULT_DIR;
-use crate::discovery::{self, Search};
-use crate::error::CommandError;
-use crate::output::{escape_line, print_notice, write_text};
 
 /// The log directory inside a cluster directory.
 const LOG_DIR: &str = "log";

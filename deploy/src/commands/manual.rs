@@ -15,6 +15,8 @@ mod terminal;
 mod tests;
 
 use clap::Command;
+use meridian_support::error::CommandError;
+use meridian_support::output::{Format, escape_line, write_result, write_unescaped};
 use serde::Serialize;
 
 use crate::cli::help::{build_command, show_all_commands};
@@ -23,8 +25,6 @@ use crate::commands::manual::keys::{Key, REFERENCE, find_keys, parse_keys};
 use crate::commands::manual::page::{MANUAL, Manual, Page, strip_comments};
 use crate::commands::manual::search::{Match, search_manual};
 use crate::commands::manual::terminal::Terminal;
-use crate::error::CommandError;
-use crate::output::{Format, escape_line, write_result, write_unescaped};
 
 /// With more matching keys than this, only their names are printed.
 const MAX_FULL_KEYS: usize = 6;

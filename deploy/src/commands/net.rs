@@ -10,18 +10,19 @@ use meridian_links::selector::ALL;
 use meridian_links::view::{DirectionView, LinkView, Links};
 use meridian_report::client::Client;
 use meridian_report::client::error::ClientError;
+use meridian_support::cluster::Cluster;
+use meridian_support::discovery;
+use meridian_support::discovery::Search;
+use meridian_support::error::CommandError;
+use meridian_support::output::{Format, write_result};
+use meridian_support::runtime::runtime;
+use meridian_support::table::Table;
 use rustix::process::Signal;
 use serde::Serialize;
 use serde_json::json;
 
 use crate::cli::net::{Ends, NetAction, NetArgs, WaysArg};
-use crate::cluster::Cluster;
 use crate::commands::net::freeze::{list_frozen, signal_nodes};
-use crate::commands::run::runtime;
-use crate::discovery::{self, Search};
-use crate::error::CommandError;
-use crate::output::{Format, write_result};
-use crate::table::Table;
 
 /// The path of the links API.
 const LINKS_PATH: &str = "/v1/links";

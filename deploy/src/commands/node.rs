@@ -10,17 +10,17 @@ use meridian_control_wire::join::{JoinRole, NodeView, Nodes};
 use meridian_control_wire::{EdgeState, EdgeView, Edges, Intent, IntentRequest};
 use meridian_report::client::Client;
 use meridian_report::client::error::ClientError;
+use meridian_support::args::TargetArgs;
+use meridian_support::error::CommandError;
+use meridian_support::output::{Format, print_notice, write_result};
+use meridian_support::retry::retry_call;
+use meridian_support::runtime::runtime;
+use meridian_support::table::Table;
+use meridian_support::target::Target;
 use serde_json::json;
 use tokio::time::sleep;
 
 use crate::cli::join::{NodeCommand, NodeNameArgs, NodeRemoveArgs, NodesArgs};
-use crate::cli::target::TargetArgs;
-use crate::commands::run::runtime;
-use crate::error::CommandError;
-use crate::output::{Format, print_notice, write_result};
-use crate::retry::retry_call;
-use crate::table::Table;
-use crate::target::Target;
 
 /// How long a removal waits for the cache of an edge to move.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);

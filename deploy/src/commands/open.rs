@@ -17,18 +17,19 @@ use std::time::Duration;
 use meridian_config::timestamp;
 use meridian_control_node::sys::platform;
 use meridian_control_node::tokens::read_secret;
+use meridian_support::cluster::Cluster;
+use meridian_support::console_key;
+use meridian_support::discovery;
+use meridian_support::discovery::Search;
+use meridian_support::error::CommandError;
+use meridian_support::output::{Format, print_notice, write_result, write_text};
+use meridian_support::report_text::escape_text;
+use meridian_support::runtime::runtime;
 use quick_xml::escape::escape;
 use tempfile::NamedTempFile;
 
 use crate::cli::OpenArgs;
-use crate::cluster::Cluster;
-use crate::commands::console;
 use crate::commands::open::links::{find_site_address, start_rehearsal};
-use crate::commands::run::runtime;
-use crate::commands::traffic::text::escape_text;
-use crate::discovery::{self, Search};
-use crate::error::CommandError;
-use crate::output::{Format, print_notice, write_result, write_text};
 
 const NO_BROWSER: &str = "no browser could be started here: open the address in yours";
 
@@ -45,14 +46,14 @@ pub(crate) fn run_open(args: &OpenArgs) -> Result<(), CommandError> {
     let address = if args.console {
         let text = "`up` runs no console for this cluster: `meridian console` starts one";
         let console = cluster.console.ok_or_else(|| CommandError::Failed(text.to_owned()))?;
-        let key = read_secret(&console::key_file(&dir));
-        console::login_link(&console.url, &key.map_err(CommandError::Failed)?)
+        let key = read_secret(&console_key::key_file(&dir));
+        console_key::login_link(&console.url, &key.map_err(CommandError::Failed)?)
     } else {
         find_site_address(cluster, args.https)? + "/"
     };
     write_text(&address)?;
     let is_opened = if args.console {
-        start_via_redirect(&console::page_file(&dir), &address)
+        start_via_redirect(&console_key::page_file(&dir), &address)
     } else {
         start_browser(OsStr::new(&address))
     };
@@ -77,7 +78,7 @@ fn open_rehearsal(page: &str, args: &OpenArgs) -> Result<(), CommandError> {
         links.stop_url,
     ));
     let create_file = || NamedTempFile::with_suffix(".html").ok()?.into_temp_path().keep().ok();
-    let file = links.dir.as_deref().map(console::page_file).or_else(create_file);
+    let file = links.dir.as_deref().map(console_key::page_file).or_else(create_file);
     if !file.is_some_and(|file| start_via_redirect(&file, &links.url)) {
         print_notice(NO_BROWSER);
     }

@@ -1,14 +1,13 @@
 //! `meridian outage`: what each region would serve if the origin failed now.
 //!
-//! - [`urls`] reads the user's URLs · [`visit`] checks recorded requests · [`stages`] the times into an outage
-//! - [`forecast`] the report at each of them · [`text`] and [`page`] format it
+//! - [`urls`] reads the user's URLs · [`visit`] checks recorded requests
+//! - [`forecast`] the report at each time into an outage · [`text`] and [`page`] format it
 //!
 //! # Invariants
 //! - `--min` and `--min-pages` never pass if the report is empty or lacks an edge.
 
 mod forecast;
 mod page;
-pub(crate) mod stages;
 mod text;
 mod urls;
 mod visit;
@@ -17,23 +16,21 @@ use meridian_control_wire::{EdgeView, Edges};
 use meridian_report::outage::report::summarize_findings;
 use meridian_report::outage::survey::survey_edges;
 use meridian_report::outage::{Options, RegionRow, Report, UrlList};
+use meridian_support::discovery::Search;
+use meridian_support::edges::{Deployment, find_deployment, no_response_error, warn_of_edges};
+use meridian_support::error::CommandError;
+use meridian_support::numbers::{format_count, format_percent};
+use meridian_support::output::{Format, print_notice, write_file, write_result};
+use meridian_support::report_text::escape_text;
+use meridian_support::runtime::runtime;
+use meridian_support::site_steps::{CONTROL_TIMEOUT, format_flags, format_steps, format_tune};
+use meridian_support::target::Target;
+use meridian_support::visit::Visitors;
 use tokio::time::timeout;
 
 use crate::cli::outage::OutageArgs;
 use crate::commands::outage::forecast::Forecast;
 use crate::commands::outage::text::{find_changed_sites, format_report, rank_failures};
-use crate::commands::run::runtime;
-use crate::commands::traffic::edges::{
-    Deployment, find_deployment, no_response_error, warn_of_edges,
-};
-use crate::commands::traffic::steps::{CONTROL_TIMEOUT, format_flags, format_steps, format_tune};
-use crate::commands::traffic::text::escape_text;
-use crate::discovery::Search;
-use crate::error::CommandError;
-use crate::numbers::{format_count, format_percent};
-use crate::output::{Format, print_notice, write_file, write_result};
-use crate::target::Target;
-use crate::visit::Visitors;
 
 /// Runtime threads. Several, because parsing the responses of the edges takes most of the time.
 const THREADS: usize = 4;

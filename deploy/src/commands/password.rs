@@ -4,10 +4,10 @@ use std::io::{self, IsTerminal, Read};
 
 use ::console::Term;
 use meridian_edge_access::basic_auth::hash;
+use meridian_support::error::CommandError;
+use meridian_support::output::{print_notice, write_content};
 
 use crate::cli::access::PasswordArgs;
-use crate::error::CommandError;
-use crate::output::{print_notice, write_content};
 
 /// The max password length that edges accept.
 const MAX_PASSWORD_LEN: u64 = 512;

@@ -3,10 +3,8 @@
 //! Steps: [`site_dir`] reads the files, `meridian-origin-release` versions their names and rewrites
 //! references, [`upload`] prepares the upload, [`origin`] sends it to one origin, [`rollout`]
 //! switches the origins and purges, [`verify`] checks what clients receive, [`deltas`] precomputes
-//! deltas from the previous release, and [`result`] formats the output. [`current`] describes the
-//! current release.
+//! deltas from the previous release, and [`result`] formats the output.
 
-pub(crate) mod current;
 mod deltas;
 pub(crate) mod origin;
 mod result;
@@ -21,6 +19,9 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use meridian_origin::manifest::Manifest;
 use meridian_origin_release::site::{Options, Release};
 use meridian_origin_release::version_assets;
+use meridian_support::error::CommandError;
+use meridian_support::output::{Format, write_result};
+use meridian_support::runtime::runtime;
 
 use crate::cli::publish::{PublishArgs, RollbackArgs};
 use crate::commands::publish::origin::{OriginClient, ReleaseInfo, UploadStats};
@@ -28,9 +29,6 @@ use crate::commands::publish::result::{PublishPlan, PublishResult, check_rollout
 use crate::commands::publish::rollout::{OWN_CONTENT, Rollout, RolloutResult};
 use crate::commands::publish::site_dir::SiteDir;
 use crate::commands::publish::upload::Upload;
-use crate::commands::run::runtime;
-use crate::error::CommandError;
-use crate::output::{Format, write_result};
 
 /// Publishes a directory.
 pub(crate) fn publish(args: &PublishArgs) -> Result<(), CommandError> {

@@ -16,19 +16,19 @@ use meridian_control_wire::seed::{SeedOrder, SeedState, SeedUrl, SeedView};
 use meridian_control_wire::{
     EdgeState, Edges, Intent, IntentRequest, RegionState, RegionView, Regions,
 };
+use meridian_support::discovery::Search;
+use meridian_support::error::CommandError;
+use meridian_support::origin_outage::confirm_outage;
+use meridian_support::output::{Format, print_notice, write_result};
+use meridian_support::runtime::runtime;
+use meridian_support::target::{EdgeAddress, Target};
+use meridian_up::admin_socket::{RegionChange, send_request};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cli::{RegionAction, RegionArgs};
-use crate::commands::run::runtime;
 use crate::commands::seed::retry::with_retries;
-use crate::commands::up::admin_socket::{RegionChange, send_request};
-use crate::commands::up::outage::confirm_outage;
-use crate::discovery::Search;
-use crate::error::CommandError;
-use crate::output::{Format, print_notice, write_result};
-use crate::target::{EdgeAddress, Target};
 
 /// Interval between status checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -12,22 +12,22 @@ use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::reload::ReloadReceipt;
 use meridian_report::client::Client;
 use meridian_report::client::error::ClientError;
+use meridian_support::args::TargetArgs;
+use meridian_support::cluster::{Cluster, ClusterError};
+use meridian_support::discovery::Search;
+use meridian_support::error::CommandError;
+use meridian_support::output::{Format, print_notice, write_result};
+use meridian_support::runtime::runtime;
+use meridian_support::site_check::describe_dropped;
+use meridian_support::target::Target;
+use meridian_support::target::single_edge::{is_admin_listener, locate_listener};
+use meridian_support::target::tokens::{Tokens, read_accepted_token};
+use meridian_support::{cluster, discovery};
 use serde::Serialize;
 use serde_json::json;
 
 use crate::cli::reload::ReloadArgs;
-use crate::cli::target::TargetArgs;
-use crate::cluster::ClusterError;
-use crate::cluster::{self, Cluster};
 use crate::commands::reload::edges::reload_edges;
-use crate::commands::run::runtime;
-use crate::commands::site::preview::describe_dropped;
-use crate::discovery::{self, Search};
-use crate::error::CommandError;
-use crate::output::{Format, print_notice, write_result};
-use crate::target::Target;
-use crate::target::single_edge::{is_admin_listener, locate_listener};
-use crate::target::tokens::{Tokens, read_accepted_token};
 
 /// Timeout of a reload: loading large GeoIP tables takes seconds.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(60);

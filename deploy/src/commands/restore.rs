@@ -17,16 +17,16 @@ use meridian_control_wire::replica_status::ReplicaStatus;
 use meridian_control_wire::site_history::HISTORY_PREFIX;
 use meridian_control_wire::{Intent, IntentRequest};
 use meridian_report::client::Client;
+use meridian_support::error::{CommandError, error_chain};
+use meridian_support::output::{Format, print_notice, write_result};
+use meridian_support::registers::register_path;
+use meridian_support::runtime::runtime;
+use meridian_support::target::Target;
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 use crate::cli::backup::RestoreArgs;
 use crate::commands::backup::format::{Backup, file_error};
-use crate::commands::config::register_path;
-use crate::commands::run::runtime;
-use crate::error::{CommandError, error_chain};
-use crate::output::{Format, print_notice, write_result};
-use crate::target::Target;
 
 /// Max keys listed in a message.
 const MAX_LISTED: usize = 5;

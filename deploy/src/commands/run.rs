@@ -10,17 +10,14 @@ pub(crate) mod edge_flags;
 pub(crate) mod joined;
 pub(crate) mod own_token;
 pub(crate) mod reload;
-mod runtime;
-pub(crate) mod signals;
 pub(crate) mod state_dir;
+pub(crate) mod traces;
 mod upgrade;
 
 use std::error::Error;
-use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::process;
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use meridian_config::control::{Control, Front};
@@ -35,7 +32,12 @@ use meridian_control_node::reload::Reloader;
 use meridian_control_node::sys::handover;
 use meridian_control_node::upgrade::{is_restarting, set_restarting};
 use meridian_edge_front as front;
-use socket2::{Domain, Protocol, Socket, Type};
+use meridian_support::error::CommandError;
+use meridian_support::reachable::check_addr_free;
+use meridian_support::runtime::runtime;
+use meridian_support::service_manager::{find_handover_timeout, notify_loop};
+use meridian_support::signals::{Signals, on_stdin_closed};
+use meridian_support::telemetry;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -44,14 +46,6 @@ use crate::commands::run::own_token::{OwnToken, add_own_token};
 use crate::commands::run::state_dir::{SavedState, add_default_state};
 use crate::commands::run::traces::TracedRole;
 use crate::commands::run::upgrade::{Predecessor, Upgrader};
-use crate::error::CommandError;
-use crate::service_manager::notify_loop;
-use crate::telemetry;
-
-pub(crate) use crate::commands::run::runtime::runtime;
-pub(crate) use crate::commands::run::signals::Signals;
-
-pub(crate) mod traces;
 
 /// Time for a role's cleanup after `drain_timeout`. An edge reserves two seconds of it for its disk
 /// cache.
@@ -161,11 +155,6 @@ node!(
     |front: &Front| front.site.into_iter().chain(front.site_alias).collect()
 );
 
-pub(crate) fn find_handover_timeout(edge: &Edge) -> Duration {
-    let Some(shield) = &edge.shield else { return Duration::ZERO };
-    shield.effective_handover_timeout().get().max(meridian_edge::KEEP_ALIVE_TIMEOUT)
-}
-
 /// Runs a node until a stop signal. `run` is the entry point of its role.
 pub(crate) fn run_node<C, F, E>(
     reloader: Arc<Reloader<C>>,
@@ -266,26 +255,6 @@ fn run_until_signal(step: impl Future<Output = ()>) -> Result<(), CommandError> 
     })
 }
 
-/// Fails if another process listens on `address`. Nodes could share it, but each would then get
-/// only some of the clients.
-pub(crate) fn check_addr_free(address: SocketAddr) -> Result<(), CommandError> {
-    // Bind without listening, or a TCP health check could succeed before the node serves.
-    let bind = || {
-        let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-        socket.set_reuse_address(true)?; // ignores the connections of an earlier process
-        socket.bind(&address.into())
-    };
-    match bind() {
-        Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-            Err(CommandError::Failed(format!(
-                "another process listens at {address} already; --take-over shares the address with it \
-             until it ends"
-            )))
-        }
-        _ => Ok(()), // the node itself reports any other error
-    }
-}
-
 /// `meridian hold`: keeps the listening sockets of front doors open until a signal.
 pub(crate) fn run_hold(args: &HoldArgs) -> Result<(), CommandError> {
     telemetry::init(Level::Info);
@@ -322,30 +291,14 @@ async fn drain_on_signal(mut signals: Signals, stop: &CancellationToken) {
     signals.recv().await;
 }
 
-/// Calls `callback` when standard input closes, because the parent process has ended or requests a stop.
-/// Needs its own thread, since a read of standard input cannot be cancelled.
-pub(crate) fn on_stdin_closed(callback: impl FnOnce() + Send + 'static) {
-    thread::spawn(move || {
-        let mut input = io::stdin().lock();
-        let mut bytes = [0; 64];
-        loop {
-            match input.read(&mut bytes) {
-                Ok(1..) => {} // input is ignored
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Ok(0) | Err(_) => break,
-            }
-        }
-        callback();
-    });
-}
-
 #[cfg(test)]
 mod tests {
     use std::net::SocketAddr;
 
+    use meridian_support::reachable::check_addr_free;
     use socket2::{Domain, Socket, Type};
 
-    use super::{Front, NodeConfig, check_addr_free, runtime};
+    use super::{Front, NodeConfig, runtime};
 
     #[test]
     fn a_front_door_has_one_thread_per_configured_core() {

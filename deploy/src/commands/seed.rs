@@ -28,24 +28,24 @@ use meridian_load::catalogue::list_origin;
 use meridian_report::edges::Edge;
 use meridian_report::outage::hosts::describe_unvisited_hosts;
 use meridian_report::url_input;
+use meridian_support::discovery::Search;
+use meridian_support::error::CommandError;
+use meridian_support::output::{Format, print_notice, write_result};
+use meridian_support::report_text::escape_text;
+use meridian_support::runtime::runtime;
+use meridian_support::table::Table;
+use meridian_support::url_list;
+use meridian_support::visit::Visitors;
 use serde::Serialize;
 use tokio::task::LocalSet;
 use tokio::time::timeout;
 
 use crate::cli::seed::SeedArgs;
-use crate::commands::run::runtime;
 use crate::commands::seed::orders::{
     cancel_orders, fetch_orders, merge_views, submit_orders, wait_for_orders,
 };
 use crate::commands::seed::survival::{Survival, check_survival, format_survival};
 use crate::commands::seed::target::SeedTarget;
-use crate::commands::traffic::text::escape_text;
-use crate::discovery::Search;
-use crate::error::CommandError;
-use crate::output::{Format, print_notice, write_result};
-use crate::table::Table;
-use crate::url_list;
-use crate::visit::Visitors;
 
 /// Max failures and differences in the text output.
 const MAX_LISTED: usize = 10;

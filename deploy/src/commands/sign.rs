@@ -14,14 +14,14 @@ use meridian_edge_access::signature::{
     Grant, extract_from_query, remove_parameter, sign as signature,
 };
 use meridian_report::url_input;
+use meridian_support::args::TargetArgs;
+use meridian_support::error::{CommandError, error_chain};
+use meridian_support::output::{Format, print_notice, write_result};
+use meridian_support::runtime::runtime;
+use meridian_support::target::Target;
 use serde::Serialize;
 
 use crate::cli::access::SignArgs;
-use crate::cli::target::TargetArgs;
-use crate::commands::run::runtime;
-use crate::error::{CommandError, error_chain};
-use crate::output::{Format, print_notice, write_result};
-use crate::target::Target;
 
 /// Min key length, as for `signed.keys`: a client with a signed URL could brute-force a shorter
 /// key.

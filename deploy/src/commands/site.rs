@@ -2,8 +2,6 @@
 
 mod confirm;
 mod history;
-pub(crate) mod home;
-pub(crate) mod loss;
 pub(crate) mod preview;
 mod rollout;
 mod site_file;
@@ -17,18 +15,28 @@ use meridian_config::edge::site_json::{site_from_json, without_defaults};
 use meridian_config::load::parse_site;
 use meridian_config::shared::Scope;
 use meridian_config::tls::CertificateSource;
-use meridian_config::units::{HumanDuration, SiteName};
-use meridian_control_wire::purge::PurgeSpec;
-use meridian_control_wire::selector::Selector;
+use meridian_config::units::SiteName;
 use meridian_control_wire::site_change::{HOME_PREFIX, SiteInFile};
-use meridian_control_wire::site_purge::pick_host;
-use meridian_control_wire::wait::PurgeWait;
 use meridian_edge::fingerprint::ALL_PATHS;
 use meridian_report::sites::confirm::NotApplied;
 use meridian_report::sites::home::{list_file_sites, read_home};
 use meridian_report::sites::remove::{self, Removal};
 use meridian_report::sites::secrets::Secrets;
 use meridian_report::sites::{self, Source, is_same_site};
+use meridian_support::args::TargetArgs;
+use meridian_support::error::CommandError;
+use meridian_support::numbers::format_count;
+use meridian_support::output::{Format, print_notice, write_content, write_result};
+use meridian_support::purging::purge_paths;
+use meridian_support::registers::{fetch_ap_etag, fetch_value, write_register};
+use meridian_support::retry::retry_call;
+use meridian_support::running_site::find_running_site;
+use meridian_support::runtime::runtime;
+use meridian_support::site_check::check_site;
+use meridian_support::site_home::{Home, connect_edges, wait_for_nodes};
+use meridian_support::site_loss::check_change;
+use meridian_support::table::Table;
+use meridian_support::target::Target;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -36,22 +44,9 @@ use crate::cli::site::{
     SiteAddArgs, SiteArgs, SiteCommand, SiteEndArgs, SiteMoveArgs, SiteNameArgs, SitePutArgs,
     SiteWriteArgs,
 };
-use crate::cli::target::TargetArgs;
-use crate::commands::config::site::find_running_site;
-use crate::commands::config::{fetch_ap_etag, fetch_value, write_register};
-use crate::commands::purge::{check_outcome, random_key, send_purge};
-use crate::commands::run::runtime;
 use crate::commands::site::confirm::{begin_confirmation, check_confirmed, connect_for_write};
-use crate::commands::site::home::{Home, connect_edges, wait_for_nodes};
-use crate::commands::site::loss::check_change;
-use crate::commands::site::preview::{add_purge, check_site, describe_preview, select_purpose};
+use crate::commands::site::preview::{add_purge, describe_preview, select_purpose};
 use crate::commands::site::site_file::{LoadedSite, export_site, format_key, read_site};
-use crate::error::CommandError;
-use crate::numbers::format_count;
-use crate::output::{Format, print_notice, write_content, write_result};
-use crate::retry::retry_call;
-use crate::table::Table;
-use crate::target::Target;
 
 /// Runs the command.
 pub(crate) fn run_site(args: &SiteArgs) -> Result<(), CommandError> {
@@ -292,24 +287,6 @@ async fn write_site(
             describe_preview(&preview, "dropped")
         )
     })
-}
-
-/// Purges these prefixes of `site`, like `meridian purge --wait effective`.
-pub(crate) async fn purge_paths(
-    target: &Target,
-    site: &Site,
-    prefixes: &[String],
-    soft: bool,
-    timeout: HumanDuration,
-) -> Result<(), CommandError> {
-    let selectors = prefixes.iter().map(|path| match path.as_str() {
-        ALL_PATHS => Selector::Host(pick_host(&site.hosts)),
-        _ => Selector::Prefix { host: Some(pick_host(&site.hosts)), path: path.clone() },
-    });
-    let request = PurgeSpec::new(selectors.collect(), soft);
-    let outcome =
-        send_purge(target, &request, random_key(), &PurgeWait::Effective, timeout.get()).await?;
-    check_outcome(&outcome, &timeout.to_string())
 }
 
 fn list_upstream_urls(site: &Value) -> Vec<&str> {

@@ -22,21 +22,21 @@ use meridian_report::status::nodes::{NODE_TIMEOUT, NodeStatus, Probe, Traffic, f
 use meridian_report::status::origins::OriginView;
 use meridian_report::status::problems::Problem;
 use meridian_report::status::{Caller, Check, check_cluster, check_edge};
+use meridian_support::error::{CommandError, error_chain};
+use meridian_support::numbers::{format_count, format_percent, format_size};
+use meridian_support::output::{Format, write_result};
+use meridian_support::runtime::runtime;
+use meridian_support::served::describe_served;
+use meridian_support::service_manager::local_url;
+use meridian_support::table::Table;
+use meridian_support::target::Target;
+use meridian_support::target::single_edge::SingleEdge;
+use meridian_support::topology::describe_target;
 use serde::Serialize;
 
 use crate::cli::StatusArgs;
-use crate::commands::publish::current::describe_served;
-use crate::commands::run::runtime;
 use crate::commands::status::replicas::Replica;
 use crate::commands::status::watch::watch_cluster;
-use crate::error::{CommandError, error_chain};
-use crate::numbers::{format_count, format_percent, format_size};
-use crate::output::{Format, write_result};
-use crate::service_manager::local_url;
-use crate::table::Table;
-use crate::target::Target;
-use crate::target::single_edge::SingleEdge;
-use crate::topology::describe_target;
 
 /// Max nodes named in one line.
 const MAX_NAMES: usize = 5;

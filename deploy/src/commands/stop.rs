@@ -5,12 +5,13 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use meridian_support::discovery;
+use meridian_support::discovery::Search;
+use meridian_support::error::CommandError;
+use meridian_support::output::write_text;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cli::DirArgs;
-use crate::discovery::{self, Search};
-use crate::error::CommandError;
-use crate::output::write_text;
 
 /// Timeout for all nodes to drain, with the handover of the edges.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(50);

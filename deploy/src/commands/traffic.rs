@@ -1,21 +1,18 @@
 //! `meridian traffic`: why requests miss, the top lists, and live requests.
 //!
-//! - [`misses`], [`top`], [`tail`] one command each · [`edges`] queries all edges · [`text`] safe
-//!   output
+//! [`misses`], [`top`] and [`tail`] are one command each.
 //!
 //! # Invariants
-//! - Text from clients and origins is only printed through [`text`].
+//! - Text from clients and origins is only printed through [`meridian_support::report_text`].
 
-pub(crate) mod edges;
 mod misses;
-pub(crate) mod steps;
 mod tail;
-pub(crate) mod text;
 mod top;
 
+use meridian_support::error::CommandError;
+use meridian_support::runtime::runtime;
+
 use crate::cli::traffic::{TrafficArgs, TrafficCommand};
-use crate::commands::run::runtime;
-use crate::error::CommandError;
 
 /// Runs the command.
 pub(crate) fn run_traffic(args: &TrafficArgs) -> Result<(), CommandError> {

@@ -7,21 +7,22 @@
 
 mod stores;
 
-use std::env;
 use std::ffi::OsStr;
 use std::fmt::Write as _;
-use std::fs;
 use std::io::{self, IsTerminal};
 use std::os::unix::fs::MetadataExt;
+use std::{env, fs};
 
 use meridian_control_node::sys;
+use meridian_support::error::CommandError;
+use meridian_support::local_authority::{
+    CaDir, LocalAuthority, LocalAuthorityError, find_data_dir,
+};
+use meridian_support::output::{print_notice, write_text};
 use rustix::process::geteuid;
 
 use crate::cli::trust::StoreArgs;
 use crate::commands::trust::stores::{CERTUTIL, Change, SearchRoots, TrustStore};
-use crate::error::CommandError;
-use crate::local_authority::{CaDir, LocalAuthority, LocalAuthorityError, find_data_dir};
-use crate::output::{print_notice, write_text};
 
 /// Adds the local CA to all trust stores.
 pub(crate) fn trust(args: &StoreArgs) -> Result<(), CommandError> {

@@ -9,15 +9,15 @@ use meridian_control_wire::edge_status::EdgeStatus;
 use meridian_control_wire::upgrade::UpgradeReceipt;
 use meridian_report::client::Client;
 use meridian_report::client::error::ClientError;
+use meridian_support::error::{CommandError, error_chain};
+use meridian_support::output::{Format, write_result};
+use meridian_support::runtime::runtime;
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::sleep;
 
 use crate::cli::upgrade::UpgradeArgs;
 use crate::commands::reload::{NodeTarget, find_node_file, resolve_node};
-use crate::commands::run::runtime;
-use crate::error::{CommandError, error_chain};
-use crate::output::{Format, write_result};
 
 /// Timeout of an upgrade. A node gives its new process a minute to start, and may first have to
 /// wait for its own predecessor to exit.

@@ -23,7 +23,7 @@
 //! **A response is purged if its stamp is lower than the epoch of a selector that matches it.**
 //!
 //! # The path
-//! 1. **Send.** `send_batches` (`deploy/src/commands/purge.rs`) posts the selectors to a replica.
+//! 1. **Send.** `send_batches` (`deploy/tools/support/src/purging.rs`) posts the selectors to a replica.
 //! 2. **Accept.** `create_purge` (`control/src/api/purges.rs`) checks the token and the hosts.
 //!    `submit_purge` appends the purge to the replicated log, with `ControlStore::purge`.
 //! 3. **Stream.** `StreamWriter::stream_changes` (`control/src/edges/feed.rs`) sends each edge the

@@ -10,7 +10,7 @@ const MAX_PROGRAM_PACKAGES: usize = 335;
 /// The same for the whole workspace, with tests and all features.
 const MAX_WORKSPACE_PACKAGES: usize = 381;
 /// Test binaries and examples: each is compiled and linked separately.
-const MAX_TEST_BINARIES: usize = 49;
+const MAX_TEST_BINARIES: usize = 53;
 
 const PROGRAM: &str = "-p meridian -e normal,build";
 
@@ -94,7 +94,10 @@ fn all_builds_share_one_set_of_features() {
     }
     for selection in selections {
         let recompiled = find_recompiled(selection);
-        assert_eq!(recompiled, [""; 0], "{selection}: add the missing features to deploy/tools/features");
+        assert_eq!(
+            recompiled, [""; 0],
+            "{selection}: add the missing features to deploy/tools/features"
+        );
     }
 }
 

@@ -5,7 +5,7 @@
 //! - [`modules`] maps files to modules and crates
 //! - [`layout`] names and headers; [`parameters`] of functions
 //! - [`folders`] their order; [`imports`] blocks, roots and cycles; [`words`] unfinished code
-//! - [`platforms`] Linux-only code
+//! - [`commands`] imports between them; [`platforms`] Linux-only code
 //! - [`manifests`] shared versions and forbidden dependencies
 //! - [`budgets`] what a build compiles; [`steps`] the step runner of `tests/run`
 //!
@@ -19,6 +19,7 @@ mod source;
 mod tree;
 
 mod budgets;
+mod commands;
 mod folders;
 mod imports;
 mod layout;
@@ -30,8 +31,9 @@ mod words;
 
 #[cfg(test)]
 mod workspace {
+    use crate::modules::Crate;
     use crate::tree::Tree;
-    use crate::{folders, imports, layout, manifests, parameters, platforms, words};
+    use crate::{commands, folders, imports, layout, manifests, parameters, platforms, words};
 
     /// One test for all rules: parsing the workspace is most of the work, and nextest would repeat
     /// it in a process for each test.
@@ -57,6 +59,8 @@ mod workspace {
             breaches.extend(folders::order(one));
             breaches.extend(platforms::check_crate(one));
         }
+        let program = Crate::from_root(commands::PROGRAM, &tree.sources);
+        breaches.extend(commands::check_imports(&program));
         breaches.extend(layout::orphans(&tree.sources, &crates));
         breaches.extend(tree.texts.iter().flat_map(words::in_text));
         breaches.extend(tree.packages.iter().flat_map(manifests::package));

@@ -10,8 +10,18 @@ use crate::source::Package;
 /// Forbidden direct and indirect dependencies of a package, including its tests, with the reason.
 pub(crate) type Restraint = (&'static str, &'static [&'static str], &'static str);
 
+const SIBLINGS: &str = "what two commands share is in deploy/tools/support";
+
 /// The rules that are the purpose of these packages.
-pub(crate) const RESTRAINTS: [Restraint; 24] = [
+pub(crate) const RESTRAINTS: [Restraint; 28] = [
+    (
+        "meridian-support",
+        &["meridian-console", "meridian-demo", "meridian-tune", "meridian-up"],
+        "what commands share knows none of them",
+    ),
+    ("meridian-demo", &["meridian-console", "meridian-tune", "meridian-up"], SIBLINGS),
+    ("meridian-tune", &["meridian-console", "meridian-demo", "meridian-up"], SIBLINGS),
+    ("meridian-up", &["meridian-console", "meridian-demo", "meridian-tune"], SIBLINGS),
     (
         "meridian-edge-http2",
         &["tokio", "hyper", "h2", "meridian-config"],

@@ -18,10 +18,9 @@ use meridian_control_wire::site_history::HISTORY_PREFIX;
 use meridian_control_wire::{Intent, Regions};
 use meridian_report::client::{Client, encode_query};
 use meridian_report::sites::SITE_PREFIX;
+use meridian_support::error::CommandError;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-
-use crate::error::CommandError;
 
 /// The newest format version of backup files.
 const VERSION: u64 = 2;

@@ -6,10 +6,9 @@ use meridian_config::edge::Site;
 use meridian_config::edge::functions::Functions;
 use meridian_config::violation::{KeyPath, Violation};
 use meridian_edge_function::limits::Limits;
-
-use crate::commands::function::module::Module;
-use crate::commands::run::runtime;
-use crate::error::{CommandError, error_chain};
+use meridian_support::error::{CommandError, error_chain};
+use meridian_support::function_module::Module;
+use meridian_support::runtime::runtime;
 
 /// A violation if the `site` at `at` has a function file that does not load within `config`.
 pub(super) fn check_function(

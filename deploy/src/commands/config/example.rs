@@ -1,9 +1,10 @@
 //! `meridian config example`: prints the commented files of `config/examples`, which are embedded
 //! in the binary.
 
+use meridian_support::error::CommandError;
+use meridian_support::output::write_text;
+
 use crate::cli::config::ExampleRole;
-use crate::error::CommandError;
-use crate::output::write_text;
 
 pub(super) fn print_example(role: ExampleRole) -> Result<(), CommandError> {
     write_text(example_text(role).trim_end())

@@ -23,13 +23,13 @@ use meridian_edge_function::pool::{FunctionPool, Options};
 use meridian_edge_function::stream::BodyStream;
 use meridian_report::client::Client;
 use meridian_report::url_input;
+use meridian_support::error::{CommandError, error_chain};
+use meridian_support::function_module::{Module, parse_env};
+use meridian_support::output::{print_notice, write_content, write_text};
+use meridian_support::runtime::runtime;
 use parking_lot::Mutex;
 
 use crate::cli::function::FunctionTestArgs;
-use crate::commands::function::module::{Module, parse_env};
-use crate::commands::run::runtime;
-use crate::error::{CommandError, error_chain};
-use crate::output::{print_notice, write_content, write_text};
 
 /// The base URL if the argument is only a path.
 const DEFAULT_BASE_URL: &str = "http://localhost";

@@ -5,14 +5,14 @@ use std::time::Duration;
 use meridian_config::timestamp;
 use meridian_control_wire::function::{FunctionLog, FunctionLogLine};
 use meridian_report::client::{Client, encode_query};
+use meridian_support::error::{CommandError, error_chain};
+use meridian_support::output::{Format, escape_line, print_notice, write_result, write_text};
+use meridian_support::runtime::runtime;
+use meridian_support::target::Target;
 use serde::Serialize;
 use tokio::time::sleep;
 
 use crate::cli::function::FunctionLogsArgs;
-use crate::commands::run::runtime;
-use crate::error::{CommandError, error_chain};
-use crate::output::{Format, escape_line, print_notice, write_result, write_text};
-use crate::target::Target;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const EDGE_TIMEOUT: Duration = Duration::from_secs(2);

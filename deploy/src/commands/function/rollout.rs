@@ -6,14 +6,14 @@ use meridian_config::units::{CodeName, Region};
 use meridian_control_wire::function::FunctionView;
 use meridian_control_wire::wait::PurgeWait;
 use meridian_report::client::encode_query;
+use meridian_support::error::{CommandError, error_chain};
+use meridian_support::function_names::format_version;
+use meridian_support::output::print_notice;
+use meridian_support::target::{EdgeAddress, Target};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::function::FunctionRolloutArgs;
-use crate::commands::function::names::format_version;
-use crate::error::{CommandError, error_chain};
-use crate::output::print_notice;
-use crate::target::{EdgeAddress, Target};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const EDGE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use meridian_config::origin_url::OriginUrl;
 use meridian_config::site_function::{Canary, Function};
 use meridian_config::units::{CodeName, Ratio, Region};
+use meridian_support::error::CommandError;
+use meridian_support::registers::{fetch_effective, write_register};
+use meridian_support::site_home::Home;
+use meridian_support::target::Target;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::cli::function::OnErrorArg;
-use crate::commands::config::{fetch_effective, write_register};
-use crate::commands::site::home::Home;
-use crate::error::CommandError;
-use crate::target::Target;
 
 /// The current configuration of a site, read in order to change its function.
 #[derive(Debug)]

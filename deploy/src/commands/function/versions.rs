@@ -12,15 +12,15 @@ use meridian_control_node::sys;
 use meridian_control_wire::function::FunctionView;
 use meridian_control_wire::register::{Register, Registers};
 use meridian_report::client::{Client, encode_query};
+use meridian_support::error::CommandError;
+use meridian_support::function_module::remove_code;
+use meridian_support::function_names::short_code_name;
+use meridian_support::registers::{fetch_value, write_register};
+use meridian_support::table::Table;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::commands::config::{fetch_value, write_register};
-use crate::commands::function::module::remove_code;
-use crate::commands::function::names::short_code_name;
 use crate::commands::function::site_function::SiteFunction;
-use crate::error::CommandError;
-use crate::table::Table;
 
 /// Max versions available for rollback.
 const MAX_VERSIONS: usize = 20;

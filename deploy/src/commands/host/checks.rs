@@ -11,13 +11,12 @@ use meridian_config::shared::Scope;
 use meridian_control_node::sys;
 use meridian_control_wire::edge_status::EdgeStatus;
 use meridian_report::sites::SITE_PREFIX;
+use meridian_support::error::{CommandError, error_chain};
+use meridian_support::registers::fetch_value;
+use meridian_support::retry::retry_call;
+use meridian_support::target::{EdgeAddress, Target};
 use serde_json::Value;
 use tokio::time::sleep;
-
-use crate::commands::config::fetch_value;
-use crate::error::{CommandError, error_chain};
-use crate::retry::retry_call;
-use crate::target::{EdgeAddress, Target};
 
 pub(super) const SITE: &str = "app";
 

@@ -10,10 +10,10 @@ use meridian_config::places::parse_place;
 use meridian_config::units::Region;
 use meridian_control::joins::directory::hash_hex;
 use meridian_control_wire::join::{InviteResponse, JoinRole};
+use meridian_support::error::CommandError;
 
 use crate::commands::join::Token;
 use crate::commands::join::node_config::split_address;
-use crate::error::CommandError;
 
 /// What the operator has set. An empty variable is unset.
 pub(super) struct Settings {

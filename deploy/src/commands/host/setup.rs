@@ -12,6 +12,10 @@ use meridian_config::load::load;
 use meridian_config::units::HumanDuration;
 use meridian_control::joins::directory::{NodeDirectory, read_text, write_text};
 use meridian_control_wire::join::JoinRole;
+use meridian_support::error::CommandError;
+use meridian_support::reachable::reachable_addr;
+use meridian_support::runtime::runtime;
+use meridian_support::target::Target;
 
 use crate::cli::host::HostSetupArgs;
 use crate::cli::join::{InitArgs, JoinOptions, NewNodeArgs};
@@ -22,10 +26,6 @@ use crate::commands::invite::{build_request, count_valid_seconds, create_invitat
 use crate::commands::join::node_config::{split_address, to_failure};
 use crate::commands::join::settings::read_merged;
 use crate::commands::join::{Token, join_with_token};
-use crate::commands::run::runtime;
-use crate::error::CommandError;
-use crate::reachable::reachable_addr;
-use crate::target::Target;
 
 /// Loopback and link-local addresses stay excluded.
 const ORIGIN_NETWORKS: &str = "public,10.0.0.0/8,172.16.0.0/12,192.168.0.0/16";

@@ -20,17 +20,17 @@ use meridian_control_wire::RegistrationResponse;
 use meridian_control_wire::join::{JoinRole, Nodes};
 use meridian_report::client::Client;
 use meridian_report::client::error::ClientError;
+use meridian_support::error::CommandError;
+use meridian_support::output::print_notice;
+use meridian_support::registers::register_path;
+use meridian_support::retry::retry_call;
+use meridian_support::runtime::runtime;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use crate::commands::backup::format::Backup;
-use crate::commands::config::register_path;
 use crate::commands::join::node_config::to_failure;
 use crate::commands::restore::replace_state;
-use crate::commands::run::runtime;
-use crate::error::CommandError;
-use crate::output::print_notice;
-use crate::retry::retry_call;
 
 /// A backup and its encryption key.
 pub(super) struct Source<'a> {

@@ -11,13 +11,13 @@ use std::process::Command;
 use meridian_config::units::Address;
 use meridian_control::joins::directory::{NodeDirectory, write_text};
 use meridian_control_wire::join::JoinRole;
+use meridian_support::error::CommandError;
+use meridian_support::output::{Format, print_notice, write_result};
 use serde_json::json;
 
 use crate::cli::join::NewNodeArgs;
 use crate::commands::join::node_config::to_failure;
 use crate::commands::join::settings::write_merged;
-use crate::error::CommandError;
-use crate::output::{Format, print_notice, write_result};
 
 /// The node that is being created.
 pub(crate) struct NewNode<'a> {

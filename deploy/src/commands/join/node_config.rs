@@ -12,12 +12,12 @@ use meridian_config::role::Role;
 use meridian_config::shared::Peers;
 use meridian_config::units::{Address, NodeName, Region};
 use meridian_control_wire::join::{JoinResponse, JoinRole};
+use meridian_support::error::CommandError;
 use serde_json::{Map, Value, json};
 
 use crate::cli::join::{InitArgs, JoinOptions};
 use crate::commands::join::settings::read_table;
 use crate::commands::run::edge_flags::read_listener;
-use crate::error::CommandError;
 
 pub(crate) const FIRST_REPLICA: &str = "control-1";
 pub(crate) const ACME_ROOTS: &str = "acme-roots.pem";

@@ -6,9 +6,8 @@ use std::path::{Path, PathBuf};
 use meridian_config::control::consistency::Consistency;
 use meridian_config::file::read_text;
 use meridian_control::joins::directory::write_text;
+use meridian_support::error::CommandError;
 use toml::{Table, Value};
-
-use crate::error::CommandError;
 
 /// The keys that the cluster has assigned.
 const ASSIGNED_KEYS: [&str; 2] = ["name", "region"];

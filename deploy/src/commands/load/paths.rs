@@ -11,14 +11,12 @@ use meridian_load::options::ListedObject;
 use meridian_origin_trace::path::key_to_path;
 use meridian_report::client::Client;
 use meridian_report::client::error::ClientError;
+use meridian_support::crawling::{SITEMAPS, parse_robots};
+use meridian_support::error::{CommandError, error_chain};
+use meridian_support::output::print_notice;
+use meridian_support::url_list;
 
 use crate::cli::load::LoadRunArgs;
-use crate::error::{CommandError, error_chain};
-use crate::output::print_notice;
-use crate::url_list;
-
-/// Default sitemap paths: the conventional one, that of Yoast and Rank Math, and that of WordPress.
-pub(crate) const SITEMAPS: [&str; 3] = ["/sitemap.xml", "/sitemap_index.xml", "/wp-sitemap.xml"];
 
 const ROBOTS: &str = "/robots.txt";
 
@@ -137,17 +135,6 @@ async fn list_sitemap_paths(cache: &Client) -> Vec<String> {
     paths
 }
 
-/// The paths of the sitemaps that a `robots.txt` names.
-pub(crate) fn parse_robots(text: &str) -> Vec<String> {
-    let parse_line = |line: &str| {
-        let (name, url) = line.split_once(':')?;
-        let url: Uri = url.split_whitespace().next()?.parse().ok()?;
-        let path = url.path_and_query().filter(|_| name.trim().eq_ignore_ascii_case("sitemap"));
-        path.map(ToString::to_string)
-    };
-    text.lines().filter_map(parse_line).collect()
-}
-
 fn describe_failure(error: &CommandError) -> String {
     match error {
         CommandError::Client(ClientError::Rejected { status, .. }) => status.to_string(),
@@ -192,7 +179,9 @@ fn select_host(urls: &[Uri], wanted: Option<&str>, source: &str) -> Option<HostP
 
 #[cfg(test)]
 mod tests {
-    use super::{parse_robots, select_host};
+    use meridian_support::crawling::parse_robots;
+
+    use super::select_host;
 
     #[test]
     fn selects_the_wanted_host_or_the_one_with_most_urls() {

@@ -17,9 +17,9 @@ use meridian_load::plan::{MemoryList, MemorySize, Options, Scope, plan_capacity}
 use meridian_load::policies::Policy;
 use meridian_load::slices::Slicing;
 use meridian_origin::media::content_type;
+use meridian_support::error::CommandError;
 
 use crate::cli::load::LoadPlanArgs;
-use crate::error::CommandError;
 
 /// The default of `--hit-ratio`.
 const DEFAULT_GOAL: f64 = 0.9;

@@ -8,12 +8,11 @@ use meridian_load::error::LoadError;
 use meridian_load::options::{Entrance, RegionTarget, SteeringTable};
 use meridian_report::client::Client;
 use meridian_report::client::error::ClientError;
+use meridian_support::error::CommandError;
+use meridian_support::target::Target;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-
-use crate::error::CommandError;
-use crate::target::Target;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 

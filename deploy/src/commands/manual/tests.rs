@@ -1,12 +1,12 @@
 //! Tests of `meridian help`, with a small manual of their own and with the real one.
 
+use meridian_support::error::CommandError;
 use serde_json::{Value, json};
 
 use crate::cli::groups::GROUPS;
 use crate::commands::manual::page::{MANUAL, Manual, Page};
 use crate::commands::manual::terminal::Terminal;
 use crate::commands::manual::{Help, list_commands, look_up, render_help};
-use crate::error::CommandError;
 
 const CACHING: &str = "\
 # Caching

@@ -10,11 +10,11 @@ use std::path::Path;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys::platform;
 use meridian_links::selector::{Node, select_nodes};
+use meridian_support::cluster::Cluster;
+use meridian_support::error::CommandError;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::cluster::Cluster;
 use crate::commands::stop::find_up;
-use crate::error::CommandError;
 
 /// The process of a node.
 struct Process {

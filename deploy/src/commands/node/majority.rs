@@ -13,11 +13,10 @@ use bytes::Bytes;
 use http::{Request, Uri};
 use meridian_control_client::client::ApiClient;
 use meridian_control_node::sys;
+use meridian_support::error::CommandError;
+use meridian_support::output::print_notice;
 use tokio::net::UdpSocket;
 use tokio::time::{sleep, timeout};
-
-use crate::error::CommandError;
-use crate::output::print_notice;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

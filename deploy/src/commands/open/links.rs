@@ -6,14 +6,14 @@ use http::Uri;
 use meridian_control_wire::outage::{REHEARSAL_PATH, Rehearsal, RehearsalRequest, STOP};
 use meridian_report::edges::{Edge, Unreachable};
 use meridian_report::url_input;
+use meridian_support::cluster::Cluster;
+use meridian_support::discovery::Search;
+use meridian_support::edges::{find_deployment, no_response_error};
+use meridian_support::error::{CommandError, error_chain};
+use meridian_support::output::print_notice;
 use serde::Serialize;
 
 use crate::cli::OpenArgs;
-use crate::cluster::Cluster;
-use crate::commands::traffic::edges::{find_deployment, no_response_error};
-use crate::discovery::Search;
-use crate::error::{CommandError, error_chain};
-use crate::output::print_notice;
 
 /// A rehearsal, with the URLs that start and stop it.
 #[derive(Debug, Serialize)]

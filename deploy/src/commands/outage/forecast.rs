@@ -6,8 +6,7 @@
 use meridian_config::units::HumanDuration;
 use meridian_control_wire::outage::Reason;
 use meridian_report::outage::{RegionRow, Report};
-
-use crate::commands::outage::stages::STAGES;
+use meridian_support::outage_stages::STAGES;
 
 /// Selects the shares of pages, or those of all URLs.
 pub(super) type SelectRegions = fn(&Report) -> &[RegionRow];

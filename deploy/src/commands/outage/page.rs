@@ -6,15 +6,15 @@ use meridian_control_wire::outage::{Fix, Reason};
 use meridian_load::document::{Document, Section};
 use meridian_report::outage::{RegionRow, Report};
 use meridian_report::traffic::format_share;
+use meridian_support::numbers::format_now;
+use meridian_support::outage_stages::{LONG_OUTAGE, STAGES, plot_stages};
 
 use crate::cli::outage::OutageArgs;
 use crate::commands::outage::forecast::{Forecast, select_regions};
-use crate::commands::outage::stages::{LONG_OUTAGE, STAGES, plot_stages};
 use crate::commands::outage::text::{
     NO_REQUESTS, describe_outlook, format_headline, list_caveats, must_wait, name_units,
     rank_failures,
 };
-use crate::numbers::format_now;
 
 pub(super) fn format_page(
     report: &Report,

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_control_wire::outage::{Fix, Reason};
 use meridian_report::outage::{Failure, RegionRow, Report};
 use meridian_report::traffic::format_share;
+use meridian_support::numbers::format_count;
+use meridian_support::outage_stages::LONG_OUTAGE;
+use meridian_support::report_text::{MAX_ROWS, ReportText};
+use meridian_support::table::Table;
 
 use crate::cli::outage::OutageArgs;
 use crate::commands::outage::forecast::{Forecast, SelectRegions, select_regions};
-use crate::commands::outage::stages::LONG_OUTAGE;
-use crate::commands::traffic::text::{MAX_ROWS, ReportText};
-use crate::numbers::format_count;
-use crate::table::Table;
 
 /// Below this share of all requests, the checked URLs may not be typical.
 const MIN_COVERAGE: f64 = 0.9;

@@ -12,12 +12,12 @@ use meridian_origin_trace::path::key_to_path;
 use meridian_origin_trace::reader::Reader;
 use meridian_report::outage::{UrlList, WeightedUrl};
 use meridian_report::url_input;
+use meridian_support::error::{CommandError, error_chain};
+use meridian_support::output::print_notice;
+use meridian_support::report_text::escape_text;
+use meridian_support::url_list;
 
 use crate::cli::outage::OutageArgs;
-use crate::commands::traffic::text::escape_text;
-use crate::error::{CommandError, error_chain};
-use crate::output::print_notice;
-use crate::url_list;
 
 /// Max URLs in one report.
 const MAX_CHECKED: usize = 100_000;

@@ -7,10 +7,9 @@ use http::header::RANGE;
 use meridian_edge_base::message::header_line::format_headers;
 use meridian_report::outage::survey::{Findings, survey_edges};
 use meridian_report::outage::{Options, UrlList, WeightedUrl};
-
-use crate::commands::traffic::edges::Deployment;
-use crate::error::CommandError;
-use crate::visit::Visitors;
+use meridian_support::edges::Deployment;
+use meridian_support::error::CommandError;
+use meridian_support::visit::Visitors;
 
 /// Surveys at a time. Each has several round trips to every edge.
 const MAX_SURVEYS: usize = 8;

@@ -18,12 +18,12 @@ use meridian_config::hex;
 use meridian_origin::manifest::{Entry, Manifest, encode_path};
 use meridian_origin::versioned_name::split_at_hash;
 use meridian_report::client::Client;
+use meridian_support::output::print_notice;
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout_at};
 
 use crate::commands::publish::rollout::Rollout;
-use crate::output::print_notice;
 
 /// Max files to warm, largest first. Deltas of the others are built on demand.
 const MAX_FILES: usize = 20;

@@ -13,14 +13,14 @@ use indicatif::ProgressBar;
 use meridian_origin::manifest::Manifest;
 use meridian_report::client::Client;
 use meridian_report::client::error::ClientError;
+use meridian_support::error::CommandError;
+use meridian_support::purging::random_key;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::commands::publish::upload::Upload;
-use crate::commands::purge::random_key;
-use crate::error::CommandError;
 
 /// Upload chunk size that every origin accepts.
 const CHUNK_SIZE: u64 = 4 << 20;
@@ -86,12 +86,6 @@ impl OriginClient {
         let client = Client::new(url, token)?.with_timeout(REQUEST_TIMEOUT);
         let client = client.with_keep_alive(MAX_CONCURRENT);
         Ok(Self { url: url.to_owned(), client })
-    }
-
-    /// Sets the timeout of each request.
-    #[must_use]
-    pub(crate) fn with_timeout(self, timeout: Duration) -> Self {
-        Self { client: self.client.with_timeout(timeout), ..self }
     }
 
     pub(crate) async fn list_releases(&self) -> Result<ReleaseList, ClientError> {

@@ -3,6 +3,9 @@
 use meridian_origin::manifest::Manifest;
 use meridian_origin_release::report::{Report, Skipped};
 use meridian_origin_release::site::Release;
+use meridian_support::error::CommandError;
+use meridian_support::purging::list_pending;
+use meridian_support::table::Table;
 use serde::Serialize;
 
 use crate::cli::publish::RolloutArgs;
@@ -10,9 +13,6 @@ use crate::commands::publish::deltas::Delta;
 use crate::commands::publish::origin::{ReleaseInfo, UploadStats};
 use crate::commands::publish::rollout::{OWN_CONTENT, RolloutResult};
 use crate::commands::publish::upload::Upload;
-use crate::commands::purge::list_pending;
-use crate::error::CommandError;
-use crate::table::Table;
 
 /// Max lines per list in the text output. JSON is not truncated.
 const MAX_LISTED: usize = 20;

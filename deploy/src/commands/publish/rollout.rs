@@ -11,6 +11,9 @@ use meridian_config::hex;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::{Selector, check_batch};
 use meridian_origin::manifest::{Manifest, UNVERSIONED, encode_path, file_tag};
+use meridian_support::error::{CommandError, error_chain};
+use meridian_support::purging::{PurgeOutcome, send_purge};
+use meridian_support::target::Target;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
@@ -18,9 +21,6 @@ use tokio::time::Instant;
 use crate::cli::publish::RolloutArgs;
 use crate::commands::publish::origin::{OriginClient, SwitchResult};
 use crate::commands::publish::verify::{VerifyResult, verify_release};
-use crate::commands::purge::{PurgeOutcome, send_purge};
-use crate::error::{CommandError, error_chain};
-use crate::target::Target;
 
 /// The file that is served for a directory's URL.
 const INDEX: &str = "/index.html";

@@ -17,10 +17,9 @@ use meridian_origin::secrets::find_secret;
 use meridian_origin::target::is_hidden;
 use meridian_origin_release::may_have_references;
 use meridian_origin_release::site::{Content, Digest, Site};
+use meridian_support::error::CommandError;
+use meridian_support::output::print_notice;
 use sha2::{Digest as _, Sha256};
-
-use crate::error::CommandError;
-use crate::output::print_notice;
 
 /// Max size of a text file whose references are rewritten. Larger ones are published unchanged.
 const MAX_TEXT_SIZE: u64 = 32 << 20;

@@ -6,12 +6,11 @@ use meridian_config::hex;
 use meridian_origin::manifest::{Manifest, encode_path};
 use meridian_origin_release::list_dependencies;
 use meridian_report::client::Client;
+use meridian_support::error::{CommandError, error_chain};
+use meridian_support::target::{EdgeAddress, Target};
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 use tokio::task::JoinSet;
-
-use crate::error::{CommandError, error_chain};
-use crate::target::{EdgeAddress, Target};
 
 const MAX_PAGES: usize = 50;
 const MAX_ASSETS: usize = 500;

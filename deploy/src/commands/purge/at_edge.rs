@@ -6,17 +6,18 @@ use meridian_control_wire::edge_admin::{EdgePurgeReceipt, SweepReceipt};
 use meridian_control_wire::purge::{Delivery, PurgeSpec};
 use meridian_control_wire::wait::PurgeWait;
 use meridian_report::client::error::ClientError;
+use meridian_support::error::CommandError;
+use meridian_support::output::{Format, write_result};
+use meridian_support::purge_text::{format_removed, format_scoped};
+use meridian_support::purging::describe_failure;
+use meridian_support::site_loss::check_edge_purge;
+use meridian_support::target::single_edge::SingleEdge;
 use serde::Serialize;
 use serde_json::Value;
 
 use crate::cli::purge::PurgeRequestArgs;
-use crate::commands::purge::batches::{describe_failure, join_batches};
+use crate::commands::purge::batches::join_batches;
 use crate::commands::purge::count::SWEEP_TIMEOUT;
-use crate::commands::purge::format::{format_removed, format_scoped};
-use crate::commands::site::loss::check_edge_purge;
-use crate::error::CommandError;
-use crate::output::{Format, write_result};
-use crate::target::single_edge::SingleEdge;
 
 /// The result of a purge at one edge. Repeats the applicable fields of `PurgeOutcome`.
 #[derive(Debug, Serialize)]

@@ -6,11 +6,11 @@ use std::path::Path;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::{MAX_SELECTORS, MAX_TEXT, Selector};
 use meridian_control_wire::typed_selector::{SelectorKind, is_web_extension, read_typed_selector};
+use meridian_support::error::CommandError;
+use meridian_support::output::print_notice;
+use meridian_support::url_list::read_pages;
 
 use crate::cli::purge::PurgeRequestArgs;
-use crate::error::{CommandError, error_chain};
-use crate::output::print_notice;
-use crate::url_list::read_pages;
 
 /// Reads and checks all selectors, so that an invalid one stops the command before the first purge.
 pub(super) async fn read_batches(args: &PurgeRequestArgs) -> Result<Vec<PurgeSpec>, CommandError> {
@@ -91,24 +91,6 @@ fn split_batches(arguments: Vec<Vec<Selector>>) -> Vec<Vec<Selector>> {
 /// All batches as one purge, for the report.
 pub(super) fn join_batches(args: &PurgeRequestArgs, batches: &[PurgeSpec]) -> PurgeSpec {
     build_purge(args, batches.iter().flat_map(|batch| batch.selectors.clone()).collect())
-}
-
-/// Adds to the `error` of the batch at `index` how far the command got.
-pub(super) fn describe_failure(
-    batches: &[PurgeSpec],
-    index: usize,
-    error: CommandError,
-) -> CommandError {
-    if batches.len() == 1 {
-        return error;
-    }
-    let count = |end| batches.iter().take(end).map(|batch| batch.selectors.len()).sum::<usize>();
-    CommandError::Failed(format!(
-        "stopped after {} of {} selectors: {}",
-        count(index),
-        count(batches.len()),
-        error_chain(&error)
-    ))
 }
 
 #[cfg(test)]

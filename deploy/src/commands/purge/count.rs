@@ -9,12 +9,11 @@ use std::time::Duration;
 
 use meridian_control_wire::edge_admin::SweepReceipt;
 use meridian_report::client::Client;
+use meridian_support::error::{CommandError, error_chain};
+use meridian_support::output::print_notice;
+use meridian_support::target::Target;
 use serde_json::Value;
 use tokio::task::JoinSet;
-
-use crate::error::{CommandError, error_chain};
-use crate::output::print_notice;
-use crate::target::Target;
 
 /// Timeout of a sweep, which scans the entire cache.
 pub(super) const SWEEP_TIMEOUT: Duration = Duration::from_secs(30);

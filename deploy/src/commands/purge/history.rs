@@ -6,17 +6,17 @@ use meridian_config::shared::Scope;
 use meridian_control_wire::purge::{Delivery, PurgeEntry, PurgeHistory, PurgeView};
 use meridian_report::client::error::ClientError;
 use meridian_report::client::{Client, encode_query};
+use meridian_support::error::{CommandError, error_chain};
+use meridian_support::output::{Format, print_notice, write_result};
+use meridian_support::purge_text::format_scoped;
+use meridian_support::runtime::runtime;
+use meridian_support::table::Table;
+use meridian_support::target::Target;
+use meridian_support::target::single_edge::SingleEdge;
 use serde::Serialize;
 use tokio::task::JoinSet;
 
 use crate::cli::purge::HistoryArgs;
-use crate::commands::purge::format::format_scoped;
-use crate::commands::run::runtime;
-use crate::error::{CommandError, error_chain};
-use crate::output::{Format, print_notice, write_result};
-use crate::table::Table;
-use crate::target::Target;
-use crate::target::single_edge::SingleEdge;
 
 /// Max concurrent progress requests.
 const MAX_CONCURRENT: usize = 16;

@@ -13,13 +13,12 @@ use meridian_control_wire::{EdgeState, Edges};
 use meridian_edge::hash_config_files;
 use meridian_report::client::Client;
 use meridian_report::client::error::ClientError;
+use meridian_support::error::{CommandError, error_chain};
+use meridian_support::output::print_notice;
+use meridian_support::retry::retry_call;
+use meridian_support::target::Target;
 use serde_json::json;
 use tokio::time::sleep;
-
-use crate::error::{CommandError, error_chain};
-use crate::output::print_notice;
-use crate::retry::retry_call;
-use crate::target::Target;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -13,13 +13,13 @@ use meridian_config::violation::{KeyPath, Violation};
 use meridian_control::EdgeAcmeClient;
 use meridian_control_node::reload::Reloader;
 use meridian_edge_function::sys::{HAS_SANDBOX, NO_SANDBOX};
+use meridian_support::running_edges::RunningEdge;
+use meridian_support::service_manager::local_url;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::node::EdgeArgs;
 use crate::commands::run::joined::run_joined;
 use crate::commands::run::upgrade::set_preparation;
-use crate::running_edges::RunningEdge;
-use crate::service_manager::local_url;
 
 /// Why an edge could not start, or stopped.
 #[derive(Debug, thiserror::Error)]

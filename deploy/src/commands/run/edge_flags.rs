@@ -8,12 +8,12 @@ use meridian_config::edge::{Cache, Edge};
 use meridian_config::load::{check, is_site, load_any, load_site, parse_unchecked};
 use meridian_config::units::Address;
 use meridian_control_node::reload::Reloader;
+use meridian_support::error::CommandError;
+use meridian_support::web_server::WebServer;
 use serde_json::{Map, json};
 use toml::Table;
 
 use crate::cli::node::{EdgeArgs, SiteArgs};
-use crate::commands::up::web_server::WebServer;
-use crate::error::CommandError;
 
 /// Used in place of a file name in validation errors.
 const SOURCE_NAME: &str = "the command line";
@@ -155,10 +155,10 @@ fn base_config(origin: &Address, listen: &str, admin: &str) -> Result<Edge, Comm
 mod tests {
     use clap::Parser;
     use meridian_config::edge::Edge;
+    use meridian_support::error::CommandError;
 
     use super::edge_for_origin;
     use crate::cli::{Cli, Command};
-    use crate::error::CommandError;
 
     fn with(words: &str) -> Result<Edge, CommandError> {
         let words = ["meridian", "edge"].into_iter().chain(words.split(' '));

@@ -9,9 +9,9 @@ use meridian_config::origin::Origin;
 use meridian_config::own_paths;
 use meridian_config::shared::{Scope, Token};
 use meridian_control_node::generated_token::ensure_token;
+use meridian_support::local_authority::find_data_dir;
 
 use crate::commands::run::state_dir::find_state_dir;
-use crate::local_authority::find_data_dir;
 
 /// The configuration of a role that may generate a token.
 pub(crate) trait OwnToken {

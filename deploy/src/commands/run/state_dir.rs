@@ -7,9 +7,7 @@ use meridian_config::control::{Control, Front};
 use meridian_config::edge::Edge;
 use meridian_config::origin::Origin;
 use meridian_config::own_paths;
-
-/// The variable with the directory for a node's state, which systemd and `meridian up` set.
-pub(crate) const STATE_VARIABLE: &str = "STATE_DIRECTORY";
+use meridian_support::service_manager::STATE_VARIABLE;
 
 /// The configuration of a role that may save what the replicas send it.
 pub(crate) trait SavedState {

@@ -10,9 +10,9 @@ use meridian_config::shared::traces::Traces;
 use meridian_config::units::Region;
 use meridian_control_client::traces;
 use meridian_control_client::traces::settings::ProcessInfo;
+use meridian_support::error::CommandError;
 
 use crate::cli::VERSION;
-use crate::error::CommandError;
 
 /// How long an exiting process waits for the collector.
 pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);

@@ -13,10 +13,8 @@
 //!   exits or times out.
 //! - A new process that has not been told to accept connections exits with the old one.
 
-use std::env;
 use std::ffi::OsString;
 use std::future::pending;
-use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream as StdStream;
 use std::os::unix::process::{CommandExt, parent_id};
@@ -24,6 +22,7 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::process::{self, ExitStatus, Stdio};
 use std::time::Duration;
+use std::{env, io};
 
 use meridian_config::control::Control;
 use meridian_config::role::Role;
@@ -31,6 +30,8 @@ use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::sys::handover::{self, Step};
 use meridian_control_node::sys::socket_passing::{MAX_PASSED, receive_sockets, send_sockets};
 use meridian_control_node::upgrade::{self, START_TIMEOUT, UpgradeRequest};
+use meridian_support::error::CommandError;
+use meridian_support::service_manager;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
@@ -41,8 +42,6 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::node::ProcessArgs;
-use crate::error::CommandError;
-use crate::service_manager;
 
 /// Environment variable with the PID of the old process, which is the parent of the new one.
 const REPLACES_VAR: &str = "MERIDIAN_REPLACES";

@@ -10,17 +10,19 @@ use std::mem::take;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{ACCEPT, CONTENT_TYPE, USER_AGENT};
+use http::header::{ACCEPT, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method};
 use indicatif::{ProgressBar, ProgressStyle};
 use meridian_control_wire::edge_status::EdgeStatus;
 use meridian_control_wire::seed::{SeedUrl, Seeds};
-use meridian_edge::decode_bytes;
 use meridian_edge_base::message::header_line::{format_headers, is_seed_header};
 use meridian_load::crawl::{Crawl, FetchResult, MAX_BODY, Resource, Response, extract_path};
-use meridian_origin_release::references::Syntax;
 use meridian_report::client::Client;
 use meridian_report::client::error::ClientError;
+use meridian_support::crawling::decode_response;
+use meridian_support::error::{CommandError, error_chain};
+use meridian_support::output::print_notice;
+use meridian_support::visit::Visitors;
 use tokio::time::{Instant, sleep, sleep_until};
 use url::Url;
 
@@ -28,9 +30,6 @@ use crate::cli::seed::SeedArgs;
 use crate::commands::seed::popular::list_popular_pages;
 use crate::commands::seed::retry::with_retries;
 use crate::commands::seed::target::{SeedTarget, SeededEdge};
-use crate::error::{CommandError, error_chain};
-use crate::output::print_notice;
-use crate::visit::Visitors;
 
 /// Timeout of one request. Longer than the default origin timeouts, whose errors say more.
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -229,16 +228,6 @@ async fn crawl_site(
 fn is_hit(response: &Response) -> bool {
     let lines = response.headers.get_all("cache-status").iter();
     lines.filter_map(|line| line.to_str().ok()).any(|line| has_parameter(line, &["hit"]))
-}
-
-/// Decodes a response with references. Some origins compress whatever the request accepts.
-pub(crate) fn decode_response(mut response: Response) -> FetchResult {
-    let content_type = response.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    if content_type.and_then(Syntax::from_content_type).is_some() {
-        response.body = decode_bytes(&response.body, &response.headers, MAX_BODY.to_usize())
-            .map_err(|_invalid| format!("the response cannot be decoded within {MAX_BODY}"))?;
-    }
-    Ok(response)
 }
 
 async fn fetch_as_guest(client: &Client, path: &str, named: &HeaderMap) -> FetchResult {

@@ -13,10 +13,10 @@ use meridian_edge_base::message::header_line::is_seed_header;
 use meridian_edge_semantics::identity::is_credential_header;
 use meridian_report::client::encode_query;
 use meridian_report::outage::EdgeApi as _;
+use meridian_support::error::CommandError;
+use meridian_support::numbers::format_count;
 
 use crate::commands::seed::target::SeededEdge;
-use crate::error::CommandError;
-use crate::numbers::format_count;
 
 /// Browsers differ in these, so a seed cannot guess them.
 const PERSONAL_HEADERS: [(&str, &str); 2] =

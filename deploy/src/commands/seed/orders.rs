@@ -9,11 +9,11 @@ use bytes::Bytes;
 use indicatif::ProgressBar;
 use meridian_control_wire::seed::{SeedOrder, SeedProgress, SeedState, SeedView, Seeds};
 use meridian_report::client::Client;
+use meridian_support::error::{CommandError, error_chain};
+use meridian_support::output::print_notice;
 use tokio::time::sleep;
 
 use crate::commands::seed::retry::{POLL_INTERVAL, with_retries};
-use crate::error::{CommandError, error_chain};
-use crate::output::print_notice;
 
 /// Default limits, for replicas that do not report theirs.
 const MAX_URLS: usize = 10_000;

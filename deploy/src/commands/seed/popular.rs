@@ -4,10 +4,10 @@ use meridian_control_wire::outage::{MAX_URLS, OutageQuery};
 use meridian_control_wire::traffic::TopList;
 use meridian_load::crawl::resolve_url;
 use meridian_report::outage::EdgeApi as _;
+use meridian_support::output::print_notice;
 use url::Url;
 
 use crate::commands::seed::target::SeededEdge;
-use crate::output::print_notice;
 
 /// A path that was requested less often may be one person's link.
 const MIN_REQUESTS: u64 = 3;

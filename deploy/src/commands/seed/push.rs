@@ -22,6 +22,8 @@ use meridian_control_wire::edge_admin::StoreView;
 use meridian_control_wire::seed::{SeedFailure, SeedProgress, Timestamp};
 use meridian_origin::media::content_type;
 use meridian_report::client::{Client, encode_query};
+use meridian_support::error::{CommandError, error_chain};
+use meridian_support::target::EdgeAddress;
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 use tokio::task::{JoinSet, spawn_blocking};
@@ -29,8 +31,6 @@ use tokio::task::{JoinSet, spawn_blocking};
 use crate::commands::publish::site_dir::SiteDir;
 use crate::commands::seed::retry::with_retries;
 use crate::commands::seed::target::SeededEdge;
-use crate::error::{CommandError, error_chain};
-use crate::target::EdgeAddress;
 
 /// Concurrent uploads per edge.
 const WORKERS_PER_EDGE: usize = 4;

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use meridian_report::client::error::ClientError;
+use meridian_support::error::CommandError;
 use tokio::time::{Instant, sleep};
-
-use crate::error::CommandError;
 
 /// Interval between progress requests.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);

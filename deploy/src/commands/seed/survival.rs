@@ -10,10 +10,10 @@ use meridian_control_wire::edge_status::EdgeStatus;
 use meridian_control_wire::outage::{MAX_URLS, OutageQuery, Reason, Verdict};
 use meridian_control_wire::seed::{SeedFailure, SeedUrl};
 use meridian_report::outage::EdgeApi as _;
+use meridian_support::numbers::format_count;
 use serde::Serialize;
 
 use crate::commands::seed::target::SeededEdge;
-use crate::numbers::format_count;
 
 #[derive(Debug, Serialize)]
 pub(super) struct Survival {

@@ -4,13 +4,13 @@ use meridian_config::shared::Scope;
 use meridian_config::units::Region;
 use meridian_control_wire::edge_status::EdgeStatus;
 use meridian_report::client::Client;
+use meridian_support::discovery::Search;
+use meridian_support::error::CommandError;
+use meridian_support::target::single_edge::SingleEdge;
+use meridian_support::target::{EdgeAddress, Target};
 use url::Url;
 
 use crate::cli::seed::SeedArgs;
-use crate::discovery::Search;
-use crate::error::CommandError;
-use crate::target::single_edge::SingleEdge;
-use crate::target::{EdgeAddress, Target};
 
 pub(super) struct SeedTarget {
     /// It has `/v1/seeds`.

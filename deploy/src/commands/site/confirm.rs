@@ -8,12 +8,12 @@ use meridian_config::units::SiteName;
 use meridian_report::client::Client;
 use meridian_report::client::error::ClientError;
 use meridian_report::sites::confirm::{Confirmation, Confirmed};
+use meridian_support::error::{CommandError, error_chain};
+use meridian_support::output::print_notice;
+use meridian_support::target::Target;
+use meridian_support::target::tokens::ADMIN_TOKEN_VARIABLE;
 
 use crate::cli::site::SiteWriteArgs;
-use crate::error::{CommandError, error_chain};
-use crate::output::print_notice;
-use crate::target::Target;
-use crate::target::tokens::ADMIN_TOKEN_VARIABLE;
 
 /// Min timeout of a write. That of a rollback includes the replica's wait for edges.
 const MIN_WRITE_TIMEOUT: Duration = Duration::from_secs(15);

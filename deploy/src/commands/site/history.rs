@@ -8,19 +8,20 @@ use meridian_control_wire::site_history::{
 };
 use meridian_report::client::error::ClientError;
 use meridian_report::sites::check::Preview;
+use meridian_support::error::CommandError;
+use meridian_support::output::{Format, print_notice, write_result};
+use meridian_support::purging::{list_pending, wait_for_full_list};
+use meridian_support::site_check::check_site;
+use meridian_support::site_home::Home;
+use meridian_support::site_loss::check_change;
+use meridian_support::table::Table;
+use meridian_support::target::Target;
 use serde_json::json;
 
 use crate::cli::site::{SiteDiffArgs, SiteNameArgs, SiteRollbackArgs};
-use crate::commands::purge::{list_pending, wait_for_full_list};
 use crate::commands::site::confirm::{begin_confirmation, check_confirmed, connect_for_write};
-use crate::commands::site::home::Home;
-use crate::commands::site::loss::check_change;
-use crate::commands::site::preview::{add_purge, check_site, describe_preview, select_purpose};
+use crate::commands::site::preview::{add_purge, describe_preview, select_purpose};
 use crate::commands::site::site_file::format_key;
-use crate::error::CommandError;
-use crate::output::{Format, print_notice, write_result};
-use crate::table::Table;
-use crate::target::Target;
 
 pub(super) async fn print_history(args: &SiteNameArgs) -> Result<(), CommandError> {
     let target = Target::discover(&args.target)?;

@@ -8,18 +8,18 @@ use meridian_control_wire::rollout::{
     RolloutStatus,
 };
 use meridian_report::client::Client;
+use meridian_support::error::CommandError;
+use meridian_support::output::{Format, escape_line, print_notice, write_result};
+use meridian_support::registers::fetch_value;
+use meridian_support::site_loss::check_change;
+use meridian_support::table::Table;
+use meridian_support::target::Target;
 use serde_json::Value;
 use tokio::time::sleep;
 
 use crate::cli::site::{SiteEndArgs, SiteNameArgs, SitePromoteArgs, SitePutArgs};
-use crate::commands::config::fetch_value;
 use crate::commands::site::confirm::{begin_confirmation, check_confirmed, connect_for_write};
-use crate::commands::site::loss::check_change;
 use crate::commands::site::site_file::format_key;
-use crate::error::CommandError;
-use crate::output::{Format, escape_line, print_notice, write_result};
-use crate::table::Table;
-use crate::target::Target;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the control plane may be unavailable before the command stops following a rollout.

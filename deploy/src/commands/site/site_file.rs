@@ -18,13 +18,12 @@ use meridian_config::units::SiteName;
 use meridian_config::violation::KeyPath;
 use meridian_report::sites::SITE_PREFIX;
 use meridian_report::sites::secrets::Secrets;
+use meridian_support::error::CommandError;
+use meridian_support::local_site::{adapt_to_up, find_source, restore_source};
+use meridian_support::output::print_notice;
+use meridian_support::registers::{MAX_FILE_SIZE, fetch_value};
+use meridian_support::target::Target;
 use serde_json::Value;
-
-use crate::commands::config::{MAX_FILE_SIZE, fetch_value};
-use crate::commands::up::local_site::{adapt_to_up, find_source, restore_source};
-use crate::error::CommandError;
-use crate::output::print_notice;
-use crate::target::Target;
 
 /// The key of a site in the control plane.
 pub(super) fn format_key(name: &SiteName) -> String {

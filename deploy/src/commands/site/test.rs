@@ -1,10 +1,9 @@
 //! `meridian site test`: asserts how a site file caches an application.
 //!
-//! [`file`](mod@file) the format of tests · [`edge`] the edge that runs them, or else the [`live`] cluster ·
+//! [`file`](mod@file) the format of tests · [`live`] the cluster that runs them, in place of a private edge ·
 //! [`client`] their requests · [`steps`] their execution · [`report`] the results
 
 mod client;
-pub(crate) mod edge;
 mod file;
 mod live;
 mod report;
@@ -13,22 +12,17 @@ mod steps;
 use std::path::Path;
 
 use meridian_config::edge::Site;
-use meridian_config::load::{load_site, parse_site};
-use meridian_config::origin_url::{OriginRef, OriginUrl};
-use meridian_config::preset::Preset;
 use meridian_config::text::read_text_file;
-use meridian_config::violation::{KeyPath, Violations};
 use meridian_control_node::sys;
-use serde_json::json;
+use meridian_support::error::CommandError;
+use meridian_support::output::{Format, write_file, write_result, write_text};
+use meridian_support::test_edge::{TestEdge, build_site};
 
 use crate::cli::site::SiteTestArgs;
-use crate::commands::site::test::edge::TestEdge;
 use crate::commands::site::test::file::{Test, TestFile, find_line};
 use crate::commands::site::test::live::LiveCdn;
 use crate::commands::site::test::report::{Report, TestResult};
 use crate::commands::site::test::steps::{Cdn, run_test};
-use crate::error::CommandError;
-use crate::output::{Format, write_file, write_result, write_text};
 
 const MAX_FILE_SIZE: u64 = 1 << 20;
 
@@ -111,56 +105,4 @@ fn read_site(args: &SiteTestArgs) -> Result<Site, CommandError> {
     let adjacent = args.tests.as_ref().map(|tests| tests.with_file_name("site.toml"));
     let file = args.site.clone().or(adjacent.filter(|file| file.is_file()));
     build_site(file.as_deref(), args.origin.as_ref(), args.preset)
-}
-
-/// Replaces the primary origins, or `fallback_origin` if they are all directories.
-fn replace_application(site: &mut Site, new: &OriginRef) {
-    let has_only_directories = site.primary_origins().all(|origin| origin.as_directory().is_some());
-    let fallback = site.fallback_origin.clone().filter(|_| has_only_directories);
-    let replaced = match &fallback {
-        Some(fallback) => vec![fallback.clone()],
-        None => site.primary_origins().cloned().collect(),
-    };
-    site.visit_origins(&KeyPath::root(""), |_, origin| {
-        if replaced.contains(origin) {
-            origin.clone_from(new);
-        }
-    });
-    if fallback.is_none() {
-        site.origin = Some(new.clone());
-        site.origins.clear();
-        site.backup_origins.clear();
-        site.affinity_cookie = None;
-        site.spread = false;
-    }
-}
-
-/// The site in `file`, or the default one, with `origin` in place of its application.
-pub(crate) fn build_site(
-    file: Option<&Path>,
-    origin: Option<&OriginUrl>,
-    preset: Option<Preset>,
-) -> Result<Site, CommandError> {
-    let mut site = match (file, origin) {
-        (Some(file), _) => load_site(file)?.site,
-        (None, Some(url)) => {
-            parse_site(&format!("origin = {}", json!(url)), Path::new("--origin"))?.site
-        }
-        (None, None) => {
-            return Err(CommandError::Usage(
-                "name the site with --site, or the application with --origin".to_owned(),
-            ));
-        }
-    };
-    if let Some(url) = origin {
-        replace_application(&mut site, &OriginRef::Url(url.clone()));
-        let used: Vec<String> = site.ordered_origins().iter().map(ToString::to_string).collect();
-        site.upstream.retain(|upstream| used.iter().any(|name| name == upstream.name.as_str()));
-        site.s3 = site.s3.take().filter(|_| site.has_bucket_url());
-    }
-    let mut violations = Vec::new();
-    site.preset = preset;
-    site.expand_preset(&KeyPath::root("--preset"), &mut violations);
-    Violations::check_empty(violations)?;
-    Ok(site)
 }

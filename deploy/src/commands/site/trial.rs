@@ -12,19 +12,19 @@ use meridian_control_wire::trial::{Conflict, TrialCounts, TrialReport, TrialRequ
 use meridian_report::edges::{Edge, Unreachable};
 use meridian_report::sites::trial::{self, TrialError, TrialOutcome, poll_trial, sum_reports};
 use meridian_report::traffic::wording::describe_inputs;
+use meridian_support::discovery::Search;
+use meridian_support::edges::{Deployment, find_deployment, warn_of_edges};
+use meridian_support::error::CommandError;
+use meridian_support::numbers::{format_count, format_percent};
+use meridian_support::output::{Format, print_notice, write_result};
+use meridian_support::purging::random_key;
+use meridian_support::report_text::{escape_text, format_unstable};
+use meridian_support::signals::Signals;
+use meridian_support::table::Table;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::site::SiteTryArgs;
-use crate::commands::purge::random_key;
-use crate::commands::run::Signals;
 use crate::commands::site::site_file::LoadedSite;
-use crate::commands::traffic::edges::{Deployment, find_deployment, warn_of_edges};
-use crate::commands::traffic::text::{escape_text, format_unstable};
-use crate::discovery::Search;
-use crate::error::CommandError;
-use crate::numbers::{format_count, format_percent};
-use crate::output::{Format, print_notice, write_result};
-use crate::table::Table;
 
 /// Pause between two polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -5,8 +5,7 @@ use std::time::Duration;
 use meridian_control_wire::node_problem::NodeProblem;
 use meridian_control_wire::replica_status::CertificateStatus;
 use meridian_control_wire::seed::Timestamp;
-
-use crate::table::Table;
+use meridian_support::table::Table;
 
 const DAY: Duration = Duration::from_hours(24);
 /// How long before its expiry a node certificate is reported, here and in the node's log.

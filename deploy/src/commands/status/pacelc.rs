@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use meridian_control_wire::pacelc::{ConsistencyCosts, CostRow};
 use meridian_report::client::Client;
+use meridian_support::error::{CommandError, error_chain};
+use meridian_support::numbers::{format_millis, format_percent};
+use meridian_support::table::Table;
+use meridian_support::target::Target;
 use serde::Serialize;
-
-use crate::error::{CommandError, error_chain};
-use crate::numbers::{format_millis, format_percent};
-use crate::table::Table;
-use crate::target::Target;
 
 /// The metrics of all replicas.
 #[derive(Debug, Serialize)]

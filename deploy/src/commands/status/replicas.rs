@@ -1,8 +1,7 @@
 //! The control replicas in `meridian status`.
 
 use meridian_control_wire::replica_status::ReplicaStatus;
-
-use crate::table::Table;
+use meridian_support::table::Table;
 
 pub(crate) struct Replica<'s> {
     pub(crate) name: &'s str,

@@ -9,15 +9,14 @@ use meridian_report::request_rates::RequestCounts;
 use meridian_report::status::visitors::count_failures;
 use meridian_report::view::{ClusterView, NodeState};
 use meridian_report::watch::{ClusterTick, ClusterWatcher};
+use meridian_support::args::TargetArgs;
+use meridian_support::discovery::Search;
+use meridian_support::error::CommandError;
+use meridian_support::output::{write_screen, write_text};
+use meridian_support::runtime::runtime;
+use meridian_support::table::Table;
+use meridian_support::topology::follow_cluster;
 use serde::Serialize;
-
-use crate::cli::target::TargetArgs;
-use crate::commands::run::runtime;
-use crate::discovery::Search;
-use crate::error::CommandError;
-use crate::output::{write_screen, write_text};
-use crate::table::Table;
-use crate::topology::follow_cluster;
 
 /// Max edges in the table. If there are more, unhealthy ones come first, then the busiest.
 const MAX_EDGES: usize = 30;

@@ -11,18 +11,17 @@ use meridian_report::edges::{Edge, call_edges};
 use meridian_report::traffic::remedy::Remedy;
 use meridian_report::traffic::wording::{COMPRESSION_REMEDY, summarize_cause};
 use meridian_report::traffic::{CauseRow, Report, compute_share, format_share};
+use meridian_support::args::TrafficSource;
+use meridian_support::discovery::Search;
+use meridian_support::edges::{Deployment, fetch_report, find_deployment, warn_of_edges};
+use meridian_support::error::CommandError;
+use meridian_support::numbers::format_count;
+use meridian_support::origin_outage::confirm_outage;
+use meridian_support::output::{Format, write_result};
+use meridian_support::report_text::ReportText;
+use meridian_support::site_steps::{format_steps, format_tune};
+use meridian_support::target::Target;
 use tokio::time::timeout;
-
-use crate::cli::traffic::TrafficSource;
-use crate::commands::traffic::edges::{Deployment, fetch_report, find_deployment, warn_of_edges};
-use crate::commands::traffic::steps::{format_steps, format_tune};
-use crate::commands::traffic::text::ReportText;
-use crate::commands::up::outage::confirm_outage;
-use crate::discovery::Search;
-use crate::error::CommandError;
-use crate::numbers::format_count;
-use crate::output::{Format, write_result};
-use crate::target::Target;
 
 /// Max sites, parameters, cookies or headers in one sentence.
 const MAX_NAMES: usize = 6;

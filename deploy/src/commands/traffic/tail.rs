@@ -8,15 +8,15 @@ use meridian_config::timestamp;
 use meridian_control_wire::traffic::{Cause, TailLine};
 use meridian_report::edges::{Parameters, Unreachable};
 use meridian_report::traffic::tail::{EdgeLine, Poll, poll_tail};
+use meridian_support::edges::{fetch_report, find_edges, no_response_error, warn_of_edges};
+use meridian_support::error::CommandError;
+use meridian_support::numbers::{format_count, format_micros, format_size};
+use meridian_support::output::{print_notice, write_text};
+use meridian_support::report_text::escape_text;
 use serde_json::json;
 use tokio::time::sleep;
 
 use crate::cli::traffic::TailArgs;
-use crate::commands::traffic::edges::{fetch_report, find_edges, no_response_error, warn_of_edges};
-use crate::commands::traffic::text::escape_text;
-use crate::error::CommandError;
-use crate::numbers::{format_count, format_micros, format_size};
-use crate::output::{print_notice, write_text};
 
 /// Pause between two polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

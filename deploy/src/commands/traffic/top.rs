@@ -2,15 +2,15 @@
 
 use meridian_config::units::SiteName;
 use meridian_control_wire::traffic::{TopList, TopRow};
+use meridian_support::edges::{fetch_report, find_edges, warn_of_edges};
+use meridian_support::error::CommandError;
+use meridian_support::numbers::{format_micros, format_size};
+use meridian_support::output::{Format, write_result};
+use meridian_support::report_text::escape_text;
+use meridian_support::table::Table;
 use serde_json::json;
 
 use crate::cli::traffic::TopArgs;
-use crate::commands::traffic::edges::{fetch_report, find_edges, warn_of_edges};
-use crate::commands::traffic::text::escape_text;
-use crate::error::CommandError;
-use crate::numbers::{format_micros, format_size};
-use crate::output::{Format, write_result};
-use crate::table::Table;
 
 pub(super) async fn print_top(args: &TopArgs) -> Result<(), CommandError> {
     let source = &args.source;

@@ -9,18 +9,16 @@
 //! - Only entries with the name of a local CA are changed, and each CA has a unique name.
 //! - All system directories and programs are below [`SearchRoots::root`].
 
-use std::env;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, DirBuilder, Permissions};
-use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::{env, io};
 
 use meridian_report::text::quote_word;
+use meridian_support::local_authority::LocalAuthority;
 use rustix::fs::{Access, access};
-
-use crate::local_authority::LocalAuthority;
 
 /// The program that edits the NSS databases of browsers.
 pub(super) const CERTUTIL: &str = "certutil";
@@ -318,8 +316,9 @@ mod tests {
     use std::fs;
     use std::path::{Path, PathBuf};
 
+    use meridian_support::local_authority::LocalAuthority;
+
     use super::{Change, KEYCHAIN, SearchRoots, StoreKind, TrustStore, run_program};
-    use crate::local_authority::LocalAuthority;
 
     #[test]
     fn finds_the_stores_of_a_system() {

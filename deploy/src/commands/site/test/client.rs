@@ -8,10 +8,10 @@ use meridian_control_wire::outage::MARK;
 use meridian_edge::EdgeTotals;
 use meridian_edge_base::message::header_line::format_headers;
 use meridian_report::client::{Client, encode_query};
+use meridian_support::error::error_chain;
+use meridian_support::test_edge::TestEdge;
 
-use crate::commands::site::test::edge::TestEdge;
 use crate::commands::site::test::file::TestRequest;
-use crate::error::error_chain;
 
 pub(super) struct EdgeClient<'a> {
     pub(super) listener: Client,

@@ -18,15 +18,15 @@ use meridian_control_wire::wait::PurgeWait;
 use meridian_report::client::Client;
 use meridian_report::edges::Edge;
 use meridian_report::explain::find_entrances;
+use meridian_support::error::CommandError;
+use meridian_support::purging::{check_outcome, random_key, send_purge};
+use meridian_support::site_loss::check_purge;
+use meridian_support::target::{EdgeAddress, Target};
+use meridian_support::test_edge::{MAX_BODY, TIMEOUT};
 
 use crate::cli::site::SiteTestArgs;
-use crate::commands::purge::{check_outcome, random_key, send_purge};
-use crate::commands::site::loss::check_purge;
 use crate::commands::site::test::client::{EdgeClient, EdgeKind};
-use crate::commands::site::test::edge::{MAX_BODY, TIMEOUT};
 use crate::commands::site::test::file::{Expect, Step, Test, TestRequest};
-use crate::error::CommandError;
-use crate::target::{EdgeAddress, Target};
 
 /// The value of `region` that repeats a step in each region.
 const ALL_REGIONS: &str = "all";

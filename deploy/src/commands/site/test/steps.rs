@@ -12,18 +12,18 @@ use meridian_config::units::HumanDuration;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector;
 use meridian_edge_semantics::identity::is_credential_header;
+use meridian_support::error::{CommandError, error_chain};
+use meridian_support::test_edge::TestEdge;
 use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::commands::explain::format_explanation;
 use crate::commands::site::test::client::{EdgeClient, TestResponse};
-use crate::commands::site::test::edge::TestEdge;
 use crate::commands::site::test::file::{
     Expect, Headers, OriginState, Private, Step, Test, TestRequest, find_line,
 };
 use crate::commands::site::test::live::LiveCdn;
 use crate::commands::site::test::report::Failure;
-use crate::error::{CommandError, error_chain};
 
 const COMMAND_TIMEOUT: HumanDuration = HumanDuration::secs(1_800);
 
