@@ -12,7 +12,6 @@ mod command_trace;
 mod commands;
 #[cfg(test)]
 #[path = "../tools/support/src/scripted.rs"]
-#[expect(dead_code, reason = "only the tests of that crate use all of it")]
 mod scripted;
 
 use std::process::ExitCode;

@@ -96,11 +96,11 @@ mod tests {
     use std::task::{Context, Poll, ready};
 
     use http_body::{Frame, SizeHint};
-    use tokio::time::{Sleep, sleep};
+    use tokio::time::{Sleep, sleep_until};
 
     use super::*;
 
-    /// A block after each pause.
+    /// A block after each pause, on the simulated clock of a test.
     struct PacedBody {
         pauses: VecDeque<Duration>,
         timer: Option<Pin<Box<Sleep>>>,
@@ -116,7 +116,8 @@ mod tests {
             cx: &mut Context<'_>,
         ) -> Poll<Option<Result<Frame<Bytes>, ()>>> {
             let Some(&pause) = self.pauses.front() else { return Poll::Ready(None) };
-            ready!(self.timer.get_or_insert_with(|| Box::pin(sleep(pause))).as_mut().poll(cx));
+            let start_timer = || Box::pin(sleep_until(tokio::time::Instant::now() + pause));
+            ready!(self.timer.get_or_insert_with(start_timer).as_mut().poll(cx));
             self.timer = None;
             self.pauses.pop_front();
             Poll::Ready(Some(Ok(Frame::data(vec![0; BLOCK_SIZE].into()))))

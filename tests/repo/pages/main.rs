@@ -31,7 +31,8 @@ mod tests {
     const FRONT_PAGE: &str = "README.md";
 
     /// The pages outside the manual, which describe a folder of the repository.
-    const READMES: [&str; 2] = [FRONT_PAGE, "deploy/README.md"];
+    const READMES: [&str; 5] =
+        ["control/README.md", "edge/README.md", "origin/README.md", FRONT_PAGE, "deploy/README.md"];
 
     /// What people look for first: where it is answered, and a word of the answer.
     const ANSWERS: [(&str, &str, &str); 23] = [

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 pub(crate) enum Reaction {
     /// Status, header fields (each with its line end), and body.
     Answer(u16, &'static str, Value),
-    /// 200 with a body that is no JSON.
+    /// 200 with any body.
     Content(Vec<u8>),
     /// Closes the connection without an answer.
     Lost,
@@ -21,7 +21,7 @@ pub(crate) enum Reaction {
 
 /// 200 with a JSON body.
 pub(crate) fn ok(body: Value) -> Reaction {
-    Reaction::Answer(200, "", body)
+    Reaction::Content(body.to_string().into_bytes())
 }
 
 /// The listener. It stops when it is dropped.

@@ -70,13 +70,15 @@ pub(super) async fn run_test(cdn: Cdn<'_>, test: &Test, dir: &Path) -> Result<()
             }
             (Step::Origin(state), Cdn::Live(_)) => is_down = *state == OriginState::Down,
             (Step::Request(pair), Cdn::Private(edge)) => {
-                run_request(&EdgeClient::for_private(edge), pair, "", offset).await?;
+                let (request, expect) = &**pair;
+                run_request(&EdgeClient::for_private(edge), request, expect, "", offset).await?;
             }
             (Step::Request(pair), Cdn::Live(live)) => {
+                let (request, expect) = &**pair;
                 for (region, edge) in
-                    live.connect_edges(&pair.0, is_down).await.map_err(fail_call)?
+                    live.connect_edges(request, is_down).await.map_err(fail_call)?
                 {
-                    run_request(&edge, pair, &format!(" in {region}"), offset).await?;
+                    run_request(&edge, request, expect, &format!(" in {region}"), offset).await?;
                 }
             }
         }
@@ -90,7 +92,8 @@ pub(super) async fn run_test(cdn: Cdn<'_>, test: &Test, dir: &Path) -> Result<()
 /// `place` follows the URL in a message.
 async fn run_request(
     edge: &EdgeClient<'_>,
-    (request, expect): &(TestRequest, Expect),
+    request: &TestRequest,
+    expect: &Expect,
     place: &str,
     offset: Option<usize>,
 ) -> Result<(), StepFailure> {

@@ -1,3 +1,5 @@
+//! What is taken from the exports of browsers.
+
 use serde_json::{Value, json};
 
 use super::*;
