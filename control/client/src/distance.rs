@@ -116,7 +116,7 @@ mod tests {
             cx: &mut Context<'_>,
         ) -> Poll<Option<Result<Frame<Bytes>, ()>>> {
             let Some(&pause) = self.pauses.front() else { return Poll::Ready(None) };
-            let start_timer = || Box::pin(sleep_until(tokio::time::Instant::now() + pause));
+            let start_timer = || Box::pin(sleep_until((sys::now() + pause).into()));
             ready!(self.timer.get_or_insert_with(start_timer).as_mut().poll(cx));
             self.timer = None;
             self.pauses.pop_front();
