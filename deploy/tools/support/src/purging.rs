@@ -491,7 +491,7 @@ mod tests {
         let posts: Vec<_> = requests.iter().filter(|text| text.starts_with("POST")).collect();
         assert_eq!(posts.len(), 3, "{requests:?}");
         for post in posts {
-            assert!(post.starts_with("POST /v1/purges?ack=effective&timeout=250ms "), "{post}");
+            assert!(post.starts_with("POST /v1/purges?ack=effective&timeout=500ms "), "{post}");
             for part in [
                 "idempotency-key: the-key\r\n",
                 "authorization: Bearer the-token\r\n",
