@@ -71,19 +71,16 @@ pub(crate) fn modes() -> &'static [&'static str] {
 }
 
 #[tokio::test]
-async fn a_site_from_0_7_0_is_stored_with_the_current_key_names() {
+async fn old_key_names_are_refused_without_their_secrets() {
     let replica = Replica::start_with(|config| seal(config, OLD)).await;
     let hash = "$2y$05$abcdefghijklmnopqrstuuVWu8RjbNovPZWAMRdd7iqaaG0mI53Uu";
-    let mut site = json!({"hosts": ["shop.example"], "origins": ["o"], "default_lifetime": "1m",
+    let site = json!({"hosts": ["shop.example"], "origins": ["o"], "default_lifetime": "1m",
         "rule": [{"name": "login", "passwords": {"users": {"anna": hash}}}]});
-    let written = put(&replica, SITE, &site, "").await.text().to_string();
-    assert!(!written.contains(hash), "{written}");
-    for name in ["\"default_ttl\"", "\"basic_auth\"", "sealed:1:"] {
-        assert!(written.contains(name), "{name} in {written}");
-    }
-    site["default_ttl"] = json!("2m");
     let refused = put(&replica, SITE, &site, "").await;
-    assert!(refused.text().contains("unknown key"), "{refused:?}");
+    assert!(refused.status == 422 && !refused.text().contains(hash), "{refused:?}");
+    for name in ["`default_ttl`", "`basic_auth`"] {
+        assert!(refused.text().contains(name), "{name} in {refused:?}");
+    }
     replica.stop().await;
 }
 

@@ -112,7 +112,7 @@ async fn the_first_hint_of_up_is_to_tune_the_origin() {
 #[tokio::test]
 async fn up_names_the_cause_and_no_setting_that_would_not_help() {
     for (name, value, want) in [
-        ("cache-control", "private", "it has Cache-Control: private.\n"),
+        ("cache-control", "private", "it has private in Cache-Control or CDN-Cache-Control.\n"),
         ("cache-control", "no-cache", "it has no-cache or max-age=0.\n"),
         ("set-cookie", "id=1", "it sets a cookie.\n"),
     ] {
