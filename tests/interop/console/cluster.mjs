@@ -68,11 +68,13 @@ async function purging (place) {
     await screen.see(`document.querySelector('[name=what]').value = ${JSON.stringify(text)}; 0`)
     await screen.press('Purge')
   }
+  await screen.see('window.questions = []; window.confirm = text => questions.push(text) > 0; 0')
   await purge('/*.js')
   claim('a pattern purges its prefix, and the page says so', await screen.becomes("document.body.innerText.includes('all that starts with / is purged')"), await screen.text())
   await screen.press('Prefix')
   await purge(' ')
   claim('a blank prefix is refused', await screen.becomes("document.body.innerText.includes('must not be blank')"), await screen.text())
+  claim('only the pattern, which covers the site, needs a confirmation', await screen.see('questions.length') === 1)
 }
 
 async function changing (place) {

@@ -2,8 +2,7 @@
 
 import { clock, h } from "./draw.js";
 import { at, send } from "./live.js";
-import { quoted } from "./parts.js";
-import { createAction } from "./sites-common.js";
+import { createAction, quoted } from "./parts.js";
 
 /**
  * @typedef {{ value?: unknown, removed?: boolean, by: string, at: string, replica: string }} Sibling

@@ -130,3 +130,6 @@ export function notes(caption, columns = []) {
     columns.length > 0 && h("thead", {}, h("tr", {}, h("td"), columns.map((name) => h("th", { scope: "col" }, name)))), body);
   return { element, show: (rows) => body.replaceChildren(...rows.filter(Boolean).map(([name, ...cells]) => h("tr", {}, h("th", { scope: "row" }, name), cells.map(cell)))) };
 }
+
+/** `action` with the types of its options. @type {(text: string, options: { told: Element, click: () => unknown, command: string, bars?: () => string, class?: string }) => HTMLButtonElement} */
+export const createAction = action;

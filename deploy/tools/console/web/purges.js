@@ -20,9 +20,9 @@ const nameSites = ({ sites }) => (!sites ? DASH : sites.join(", ") || "All sites
 
 /// Asks before a purge that empties a whole site; `true` for any other.
 function confirmPurge(kind, text, soft) {
-  const isPrefix = kind === "prefix" || (kind === "url" && text.endsWith("*"));
-  const coversSite = kind === "host" || (isPrefix && /^(https?:\/\/[^/]+|[^/]+(?=\/))?\/?\*?$/i.test(text));
-  if (kind !== "all" && !coversSite) return true;
+  const isPrefix = kind === "prefix" || (kind === "url" && text.includes("*"));
+  const coversSite = kind === "host" || (isPrefix && /^(https?:\/\/[^/]+|[^/]+(?=\/))?\/?(\*.*)?$/i.test(text));
+  if (kind !== "all" && !(text && coversSite)) return true;
   const question = kind === "all" ? "Purge everything, of all sites?" : `Purge the whole site?\n\nThe ${kind === "host" ? "host" : "prefix"} ${text} covers all of it.`;
   return confirm(`${question}\n\n${soft ? "Every cached response must be revalidated" : "Every page must be fetched again"} from the origin.`);
 }

@@ -2,7 +2,6 @@
 
 import { h } from "./draw.js";
 import { send } from "./live.js";
-import { action } from "./parts.js";
 
 /**
  * @typedef {{ version: string, text: string }} Edit
@@ -23,9 +22,6 @@ export const call = (method, path, body) => send(method, path, body, { patience:
 
 /** @param {string} text */
 export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
-
-/** @type {(text: string, options: { told: Element, click: () => unknown, command: string, bars?: () => string, class?: string }) => HTMLButtonElement} */
-export const createAction = action;
 
 /** @returns {HTMLElement} */
 export const createStatus = () => h("p", { class: "status", role: "status" });

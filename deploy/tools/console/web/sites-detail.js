@@ -3,8 +3,8 @@
 import { h, many } from "./draw.js";
 import { at } from "./live.js";
 import { showError } from "./messages.js";
-import { refresh } from "./parts.js";
-import { call, capitalize, createAction, createStatus, drawDiff, removal } from "./sites-common.js";
+import { createAction, refresh } from "./parts.js";
+import { call, capitalize, createStatus, drawDiff, removal } from "./sites-common.js";
 import { createEditor, drafts } from "./sites-editor.js";
 import { drawHistory } from "./sites-history.js";
 import { createRolloutView, drawRolloutForm } from "./sites-rollout.js";

@@ -3,7 +3,8 @@
 import { h } from "./draw.js";
 import { at } from "./live.js";
 import { showError } from "./messages.js";
-import { call, createAction, createStatus, drawDiff } from "./sites-common.js";
+import { createAction } from "./parts.js";
+import { call, createStatus, drawDiff } from "./sites-common.js";
 
 /**
  * @typedef {{ revision: number, at: string | null, by: string | null, restores: number | null, value: object | null }} Revision

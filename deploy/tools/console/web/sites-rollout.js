@@ -2,7 +2,8 @@
 
 import { count, h, percent } from "./draw.js";
 import { at, live } from "./live.js";
-import { call, createAction, createStatus, drawDiff, drawTable, labelInput } from "./sites-common.js";
+import { createAction } from "./parts.js";
+import { call, createStatus, drawDiff, drawTable, labelInput } from "./sites-common.js";
 import { setText } from "./traffic-common.js";
 
 /**

@@ -2,7 +2,8 @@
 
 import { choice, count, h, many, percent } from "./draw.js";
 import { showError } from "./messages.js";
-import { call, capitalize, createAction, createStatus, drawTable } from "./sites-common.js";
+import { createAction } from "./parts.js";
+import { call, capitalize, createStatus, drawTable } from "./sites-common.js";
 import { describeUnreachable, setText, startPolling } from "./traffic-common.js";
 
 /**

@@ -3,7 +3,8 @@
 import { h, many } from "./draw.js";
 import { on } from "./live.js";
 import { showError } from "./messages.js";
-import { call, createAction, createStatus, drawTable, labelInput, removal } from "./sites-common.js";
+import { createAction } from "./parts.js";
+import { call, createStatus, drawTable, labelInput, removal } from "./sites-common.js";
 import { openSite } from "./sites-detail.js";
 import { drafts } from "./sites-editor.js";
 import { getCluster } from "./traffic-common.js";
