@@ -181,3 +181,13 @@ async fn each_preset_passes_its_tests_with_a_careless_application() {
         assert!(without.stdout.contains("0 passed, 4 failed"), "{preset}: {without:?}");
     }
 }
+
+#[tokio::test]
+async fn a_preset_skips_personal_pages_that_the_application_lacks() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(status(404));
+    origin.script("/", ok("home").header("content-type", "text/html"));
+    let ended = Process::run(&["site", "test", "--preset", "spa", "--origin", &origin.url()]).await;
+    assert!(ended.status.success() && !ended.stdout.contains("personal pages"), "{ended:?}");
+    assert!(ended.stderr.contains("none of its URLs: personal pages"), "{ended:?}");
+}

@@ -15,14 +15,14 @@ use meridian_config::edge::Site;
 use meridian_config::text::read_text_file;
 use meridian_control_node::sys;
 use meridian_support::error::CommandError;
-use meridian_support::output::{Format, write_file, write_result, write_text};
+use meridian_support::output::{Format, print_notice, write_file, write_result, write_text};
 use meridian_support::test_edge::{TestEdge, build_site};
 
 use crate::cli::site::SiteTestArgs;
 use crate::commands::site::test::file::{Test, TestFile, find_line};
 use crate::commands::site::test::live::LiveCdn;
 use crate::commands::site::test::report::{Report, TestResult};
-use crate::commands::site::test::steps::{Cdn, run_test};
+use crate::commands::site::test::steps::{Cdn, StepFailure, run_test};
 
 const MAX_FILE_SIZE: u64 = 1 << 20;
 
@@ -75,6 +75,12 @@ pub(super) async fn run_tests(args: &SiteTestArgs) -> Result<(), CommandError> {
                 failure
             }
         };
+        // A preset can only guess the URLs, and a static site has no personal pages.
+        if args.tests.is_none() && failure.as_ref().is_some_and(StepFailure::lacks_urls) {
+            let name = &test.get_ref().name;
+            print_notice(&format!("skipped, as the application has none of its URLs: {name}"));
+            continue;
+        }
         let failure = failure.map(|failure| failure.locate(&text, test.span().start));
         let seconds = sys::now().saturating_duration_since(started_at).as_secs_f64();
         tests.push(TestResult { name: test.get_ref().name.clone(), seconds, failure });

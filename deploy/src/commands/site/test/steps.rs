@@ -35,7 +35,14 @@ pub(super) struct StepFailure {
     explanation: Option<String>,
 }
 
+const PROVES_NOTHING: &str = "for every URL, which proves nothing: check the URLs and the clients";
+
 impl StepFailure {
+    /// Whether the application has none of the URLs of a `private` test.
+    pub(super) fn lacks_urls(&self) -> bool {
+        self.message.ends_with(PROVES_NOTHING)
+    }
+
     /// Resolves the line number of the failure. `start` is the offset of its test in `text`.
     pub(super) fn locate(self, text: &str, start: usize) -> Failure {
         let Self { offset, message, explanation } = self;
@@ -197,9 +204,7 @@ async fn check_private(edge: &TestEdge, private: &Private) -> Result<(), StepFai
     }
     if statuses.iter().all(StatusCode::is_client_error) {
         let statuses = Vec::from_iter(statuses.iter().map(StatusCode::as_str)).join(" or ");
-        let message = format!(
-            "every client gets {statuses} for every URL, which proves nothing: check the URLs and the clients"
-        );
+        let message = format!("every client gets {statuses} {PROVES_NOTHING}");
         return Err(StepFailure { offset: None, message, explanation: None });
     }
     Ok(())
