@@ -74,7 +74,7 @@ def check(stage):
         (stage.folder / name).write_text(text)
     (stage.folder / "public").mkdir()
     stage.run("ffmpeg", "-f", "lavfi", "-i", "testsrc", "-frames:v", "1", "public/photo.png")
-    (stage.folder / "node_modules").symlink_to(stage.packages / "next/node_modules")
+    stage.run("cp", "--archive", stage.packages / "next/node_modules", ".")  # its bundler refuses a link
     stage.run("node_modules/.bin/next", "build", NEXT_TELEMETRY_DISABLED="1")
     stage.start_cdn("nextjs")
     listen = ["-H", "127.0.0.1", "-p", str(stage.port)]

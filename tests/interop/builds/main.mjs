@@ -20,7 +20,8 @@ function buildProject ({ files, command: [program, ...words], output }) {
     fs.mkdirSync(path.dirname(path.join(folder, name)), { recursive: true })
     fs.writeFileSync(path.join(folder, name), text)
   }
-  fs.symlinkSync(path.join(packages, 'node_modules'), path.join(folder, 'node_modules'))
+  // The bundler of Next.js refuses a link that leads out of the project.
+  fs.cpSync(path.join(packages, 'node_modules'), path.join(folder, 'node_modules'), { recursive: true, verbatimSymlinks: true })
   execFileSync(program, words, { cwd: folder, encoding: 'utf8', stdio: 'pipe', env: { ...process.env, NEXT_TELEMETRY_DISABLED: '1' } })
   return path.join(folder, output)
 }
