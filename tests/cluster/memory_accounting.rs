@@ -43,5 +43,7 @@ async fn memory_matches_the_stores_count() {
         took / f64::from(responses),
         counted / f64::from(responses)
     );
-    assert!((0.85..1.2).contains(&share), "{took} bytes for {counted}");
+    // The allocator takes memory in steps, which weigh more in a small sample.
+    let allowed = choose_size(0.7..1.5, 0.85..1.2);
+    assert!(allowed.contains(&share), "{took} bytes for {counted}");
 }

@@ -57,5 +57,6 @@ async fn paused_uploads_share_a_budget_for_large_buffers() {
     .await;
 
     let grown = read_proc_memory(edge.process().pid(), "RssAnon") - before;
-    assert!(grown < 64 << 20, "{} MiB for {} clients", grown >> 20, clients.len());
+    // The allocator still has some freed buffers. Without the budget, it is 130 MiB or more.
+    assert!(grown < 100 << 20, "{} MiB for {} clients", grown >> 20, clients.len());
 }
