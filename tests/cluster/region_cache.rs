@@ -331,6 +331,7 @@ async fn edges_that_take_each_other_for_the_owner_make_no_loop() {
     let owner = ScriptedOrigin::start().await;
     let gate = Gate::closed();
     let late = public("late").header("meridian-node", "owner").header("meridian-verdict", "shared");
+    let late = late.header("meridian-guest-checked", "yes");
     owner.script("/crossed", late.wait_for(&gate));
     owner.script_default(status(204)); // answers probes
     let (first, _replica) = start_with_owner(&origin, "first", &owner.url(), None).await;

@@ -11,7 +11,7 @@ pub const FILL_CURSOR: HeaderName = HeaderName::from_static("meridian-fill-curso
 const LIFETIME: HeaderName = HeaderName::from_static("meridian-lifetime");
 const RULE_TTL: HeaderName = HeaderName::from_static("meridian-rule-ttl");
 const FOR_ANYONE: HeaderName = HeaderName::from_static("meridian-for-anyone");
-/// Only written: a child of 0.8.0 caches nothing without it.
+/// A parent without it may share a user's response.
 const GUEST_CHECKED: HeaderName = HeaderName::from_static("meridian-guest-checked");
 const FALLBACK: HeaderName = HeaderName::from_static("meridian-fallback");
 const AFFINITY: HeaderName = HeaderName::from_static("meridian-affinity");
@@ -133,9 +133,10 @@ impl HopResponse {
         }
     }
 
-    /// `None`: it has no verdict, so the parent is too old to be used.
+    /// `None`: the parent is too old to be used.
     pub fn read(headers: &HeaderMap) -> Option<Self> {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+        headers.get(GUEST_CHECKED)?;
         let verdict = match text(VERDICT)? {
             "shared" => HopVerdict::Shared,
             "last-resort" => HopVerdict::LastResort,
@@ -186,7 +187,7 @@ mod tests {
 
     #[test]
     fn an_unknown_verdict_is_personal() {
-        let read = HopResponse::read(&HeaderMap::from_iter([(VERDICT, YES)]));
+        let read = HopResponse::read(&HeaderMap::from_iter([(VERDICT, YES), (GUEST_CHECKED, YES)]));
         assert_eq!(read.unwrap().verdict, HopVerdict::Personal);
     }
 }

@@ -11,6 +11,7 @@ fn build_page(body: &'static str) -> Script {
     ok(body)
         .header("meridian-node", "iad")
         .header("meridian-verdict", "shared")
+        .header("meridian-guest-checked", "yes")
         .header("cache-control", "max-age=3600")
         .header("cache-group-invalidation", "\"pages\"")
 }

@@ -160,12 +160,13 @@ async fn a_post_through_a_shield_invalidates_a_location_with_the_origins_host() 
 }
 
 #[tokio::test]
-async fn the_response_of_a_parent_without_a_verdict_is_not_used() {
+async fn the_response_of_a_parent_without_guest_checks_is_not_used() {
     let origin = ScriptedOrigin::start().await;
     let parent = ScriptedOrigin::start().await;
-    for (path, name) in [("/old", "x-other"), ("/new", "meridian-verdict")] {
+    for (path, name) in [("/old", "x-other"), ("/new", "meridian-guest-checked")] {
         parent.script_fn(path, move |seen| {
-            let page = ok("page").header("cache-control", "max-age=600").header(name, "shared");
+            let page = ok("page").header("cache-control", "max-age=600").header(name, "yes");
+            let page = page.header("meridian-verdict", "shared");
             let cursor = seen.header("meridian-need-cursor").unwrap_or("c0");
             page.header("meridian-node", "iad-1").header("meridian-fill-cursor", cursor)
         });
