@@ -6,13 +6,12 @@ use std::fs;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::size::choose_size;
 
 /// Small responses, for which head and overhead dominate.
 #[tokio::test]
 async fn memory_matches_the_stores_count() {
     // The first responses are not measured, so that one-time allocations do not count.
-    let (first, responses) = choose_size((750, 2_000), (3_000, 8_000));
+    let (first, responses) = (3_000, 8_000); // with fewer, the steps of the allocator decide
     let origin = ScriptedOrigin::start().await;
     for n in 0..first + responses {
         let answer = ok(vec![b'x'; 512]).header("cache-control", "max-age=600");
@@ -43,7 +42,5 @@ async fn memory_matches_the_stores_count() {
         took / f64::from(responses),
         counted / f64::from(responses)
     );
-    // The allocator takes memory in steps, which weigh more in a small sample.
-    let allowed = choose_size(0.7..1.5, 0.85..1.2);
-    assert!(allowed.contains(&share), "{took} bytes for {counted}");
+    assert!((0.85..1.2).contains(&share), "{took} bytes for {counted}");
 }
