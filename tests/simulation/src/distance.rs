@@ -28,7 +28,7 @@ use crate::cluster::{TOKEN, add_edge, add_replica, control_config, controls, edg
 use crate::distance::links::{Links, REGIONS, RELAY, choose_port};
 use crate::quiet::find_leader;
 use crate::recorder::{Recorder, count};
-use crate::script::{PATIENCE, to};
+use crate::script::{TIMEOUT, to};
 
 const TIMERS: &str = include_str!("../../../deploy/src/commands/join/timers.toml");
 const EDGES: [(&str, &str); REGIONS] = [("iad-1", "iad"), ("fra-1", "fra"), ("nrt-1", "nrt")];
@@ -251,7 +251,7 @@ impl Operator {
     async fn find_problem(&self) -> Result<(), String> {
         for (region, replica) in controls().iter().enumerate() {
             self.purge_everywhere(region).await?;
-            let status = to(replica, "GET", "/v1/status").send(PATIENCE).await;
+            let status = to(replica, "GET", "/v1/status").send(TIMEOUT).await;
             let problems = status.map(|status| status.json()["problems"].take());
             if problems != Some(json!([])) {
                 return Err(format!("{replica} reports {problems:?}"));
@@ -302,7 +302,7 @@ async fn wait_for_site(version: u64) -> Result<(), String> {
         let waiting = async {
             loop {
                 let request = Ask::new("GET", &edge(name), "/archive/article-7");
-                let answer = request.field("host", HOST).send(PATIENCE).await;
+                let answer = request.field("host", HOST).send(TIMEOUT).await;
                 if answer
                     .is_some_and(|it| it.headers.get("location").is_some_and(|to| *to == target))
                 {

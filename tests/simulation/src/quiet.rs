@@ -23,7 +23,7 @@ use crate::cluster::{
     has_stalls,
 };
 use crate::recorder::Recorder;
-use crate::script::{PATIENCE, to};
+use crate::script::{TIMEOUT, to};
 
 /// Time limit for the whole period, and for parents to be used again after a fault.
 pub(crate) const QUIET: Duration = Duration::from_secs(90);
@@ -81,7 +81,7 @@ pub(crate) async fn check(recorder: &Rc<Recorder>, seed: u64, broken: Broken) {
 }
 
 async fn get_page(name: &str, path: &str) -> Option<Answer> {
-    let answer = Ask::new("GET", &edge(name), path).field("host", HOST).send(PATIENCE).await;
+    let answer = Ask::new("GET", &edge(name), path).field("host", HOST).send(TIMEOUT).await;
     answer.filter(|answer| answer.status == 200)
 }
 
@@ -89,12 +89,12 @@ async fn get_page(name: &str, path: &str) -> Option<Answer> {
 async fn put_register(key: &str, value: &Value) {
     let target = format!("/v1/config/{key}");
     loop {
-        if let Some(old) = to(controls()[0], "GET", &target).send(PATIENCE).await {
+        if let Some(old) = to(controls()[0], "GET", &target).send(TIMEOUT).await {
             let mut request = to(controls()[0], "PUT", &target).body(&json!({"value": value}));
             if let Some(tag) = old.headers.get(ETAG).and_then(|tag| tag.to_str().ok()) {
                 request = request.field("if-match", tag);
             }
-            if request.send(PATIENCE).await.is_some_and(|answer| answer.status < 300) {
+            if request.send(TIMEOUT).await.is_some_and(|answer| answer.status < 300) {
                 return;
             }
         }
@@ -152,7 +152,7 @@ async fn replace_origin(recorder: &Recorder, hop: Hop, broken: Broken) {
 
 /// The leader; any replica if there is none.
 pub(crate) async fn find_leader() -> &'static str {
-    let status = to(controls()[0], "GET", "/v1/status").send(PATIENCE).await;
+    let status = to(controls()[0], "GET", "/v1/status").send(TIMEOUT).await;
     let status = status.map(|status| status.json()).unwrap_or_default();
     controls().iter().copied().find(|name| status["leader"] == *name).unwrap_or(controls()[0])
 }

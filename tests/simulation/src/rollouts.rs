@@ -17,7 +17,7 @@ use turmoil::Sim;
 use crate::client::{Answer, Ask};
 use crate::cluster::{SHIELD, controls, edge, edges};
 use crate::recorder::Recorder;
-use crate::script::{PATIENCE, is_over, to};
+use crate::script::{TIMEOUT, is_over, to};
 
 const SITE: &str = "/v1/config/site/shop";
 const ROLLOUT: &str = "/v1/sites/shop/rollout";
@@ -44,7 +44,7 @@ pub(crate) fn begin(sim: &mut Sim<'_>, recorder: &Rc<Recorder>, seed: u64) {
 }
 
 async fn get_page(name: &str) -> Option<Answer> {
-    Ask::new("GET", &edge(name), "/shop").field("host", "shop.example").send(PATIENCE).await
+    Ask::new("GET", &edge(name), "/shop").field("host", "shop.example").send(TIMEOUT).await
 }
 
 async fn send_load(recorder: Rc<Recorder>, name: &'static str) {
@@ -69,11 +69,11 @@ fn build_order(is_good: bool, version: u32) -> Value {
 }
 
 async fn call(request: Ask) -> Option<Value> {
-    request.send(PATIENCE).await.filter(|answer| answer.status == 200).map(|answer| answer.json())
+    request.send(TIMEOUT).await.filter(|answer| answer.status == 200).map(|answer| answer.json())
 }
 
 async fn read_state(recorder: &Recorder, replica: &str) -> Option<String> {
-    let answer = to(replica, "GET", ROLLOUT).send(PATIENCE).await;
+    let answer = to(replica, "GET", ROLLOUT).send(TIMEOUT).await;
     let rollout = answer.filter(|answer| matches!(answer.status, 200 | 404))?.json();
     recorder.moment(&format!(
         "rollout {} is {}: {}",

@@ -20,7 +20,7 @@ use crate::cluster::{Broken, TOKEN, TROUBLE, control, controls, edge, edges};
 use crate::recorder::{Purged, Recorder, count};
 
 /// Time limit for an answer.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(4);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Numbers of writers and readers.
 pub(crate) const WRITERS: u64 = 4;
@@ -144,10 +144,7 @@ impl Writer {
         let sent = self.recorder.moment(&format!("{tag} is ordered thrice"));
         let order = json!({"tag": tag});
         let ask = |name| {
-            to(name, "POST", "/v1/purges")
-                .field("idempotency-key", &tag)
-                .body(&order)
-                .send(PATIENCE)
+            to(name, "POST", "/v1/purges").field("idempotency-key", &tag).body(&order).send(TIMEOUT)
         };
         let (first, last) = (self.replica(), controls().len() - 1);
         let answers = tokio::join!(ask(first), ask(controls()[0]), ask(controls()[last]));
@@ -181,7 +178,7 @@ impl Writer {
         for _ in 0..200 {
             let replica = self.replica();
             let asking = to(replica, "POST", target).field("idempotency-key", tag).body(order);
-            match became(asking.send(PATIENCE).await) {
+            match became(asking.send(TIMEOUT).await) {
                 Became::Done(answer) => return self.accepted(tag, &answer),
                 Became::Refused(answer) => self.refused(replica, &answer).await,
                 Became::Unknown => {
@@ -265,7 +262,7 @@ impl Writer {
         };
         let what = format!("{key} is set to {value}, if it has {expected:?}, at {replica}");
         let sent = self.recorder.moment(&what);
-        let outcome = match became(asking.body(&json!({"value": value})).send(PATIENCE).await) {
+        let outcome = match became(asking.body(&json!({"value": value})).send(TIMEOUT).await) {
             Became::Unknown => WriteOutcome::Unknown,
             Became::Done(answer) => {
                 revision(&answer).map_or(WriteOutcome::Unknown, WriteOutcome::Revision)
@@ -293,7 +290,7 @@ impl Writer {
         };
         let sent = self.recorder.moment(&format!("{key} is read at {replica}: {level}"));
         let asking = to(replica, "GET", format!("/v1/config/{key}")).field("consistency", level);
-        let Some(answer) = asking.send(PATIENCE).await else { return };
+        let Some(answer) = asking.send(TIMEOUT).await else { return };
         let found = match answer.status {
             200 => revision(&answer).zip(answer.json()["value"].as_u64()),
             404 => None,
@@ -318,7 +315,7 @@ impl Writer {
         };
         let replica = self.replica();
         let after = Position::from_seq(known.saturating_sub(1));
-        let answer = to(replica, "GET", format!("/v1/purges?after={after}")).send(PATIENCE).await;
+        let answer = to(replica, "GET", format!("/v1/purges?after={after}")).send(TIMEOUT).await;
         let Some(answer) = answer.filter(|answer| answer.status == 200) else { return };
         let page = answer.json();
         let Some(purges) = page["purges"].as_array() else { return };
@@ -359,7 +356,7 @@ async fn read(recorder: Rc<Recorder>, mut chance: StdRng) -> turmoil::Result {
 /// Requests `path` from the edge `name`, and returns the version in the answer.
 pub(crate) async fn page(recorder: &Recorder, name: &str, path: &str) -> Option<u64> {
     let least = recorder.least.borrow().get(path).copied().unwrap_or_default();
-    let answer = Ask::new("GET", &edge(name), path).send(PATIENCE).await?;
+    let answer = Ask::new("GET", &edge(name), path).send(TIMEOUT).await?;
     if answer.status != 200 {
         return None;
     }

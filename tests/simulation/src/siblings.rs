@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::client::Answer;
 use crate::cluster::Broken;
 use crate::recorder::count;
-use crate::script::{Became, PATIENCE, REGISTERS, Writer, became, to};
+use crate::script::{Became, REGISTERS, TIMEOUT, Writer, became, to};
 
 /// The values in an answer; with the fault `LastWriteWins` only the latest.
 pub(crate) fn values(answer: &Answer, broken: Broken) -> Vec<u64> {
@@ -34,7 +34,7 @@ impl Writer {
         let (mut past, mut tag) = (BTreeSet::new(), None);
         if self.chance.random_bool(0.8) {
             let replica = self.replica();
-            let Some(answer) = to(replica, "GET", target.as_str()).send(PATIENCE).await else {
+            let Some(answer) = to(replica, "GET", target.as_str()).send(TIMEOUT).await else {
                 return;
             };
             if answer.status == 200 {
@@ -51,7 +51,7 @@ impl Writer {
         if let Some(tag) = tag {
             asking = asking.field("if-match", tag);
         }
-        match became(asking.send(PATIENCE).await) {
+        match became(asking.send(TIMEOUT).await) {
             Became::Done(_) => {
                 self.recorder.moment(&format!("{key} = {value} at {replica}"));
                 self.recorder.written.borrow_mut().acknowledge(value);
@@ -67,7 +67,7 @@ impl Writer {
         let replica = self.replica();
         let level = if self.chance.random_bool(0.3) { "quorum" } else { "one" };
         let asking = to(replica, "GET", format!("/v1/config/{key}")).field("consistency", level);
-        let Some(answer) = asking.send(PATIENCE).await else { return };
+        let Some(answer) = asking.send(TIMEOUT).await else { return };
         match answer.status {
             200 => {
                 let found = values(&answer, Broken::Nothing);
@@ -83,7 +83,7 @@ impl Writer {
     pub(crate) async fn look_for_missing(&mut self) {
         let replica = self.replica();
         let asked = turmoil::sim_elapsed().unwrap_or_default();
-        let Some(answer) = to(replica, "GET", "/v1/purges").send(PATIENCE).await else { return };
+        let Some(answer) = to(replica, "GET", "/v1/purges").send(TIMEOUT).await else { return };
         if answer.status != 200 {
             return self.refused(replica, &answer).await;
         }

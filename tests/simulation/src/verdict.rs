@@ -25,7 +25,7 @@ use crate::cluster::{Broken, CHILD, PEER, TROUBLE, controls, edge, edges, has_pe
 use crate::quiet;
 use crate::recorder::Recorder;
 use crate::rollouts::{self, has_rollouts};
-use crate::script::{MIN_PURGES, PATIENCE, WRITERS, page, to};
+use crate::script::{MIN_PURGES, TIMEOUT, WRITERS, page, to};
 use crate::siblings::values;
 
 /// Time limit for replicas to recover after the last fault.
@@ -133,7 +133,7 @@ async fn wait_for_owners() {
     for (name, owner) in [(CHILD, PEER), (PEER, CHILD)] {
         for number in 0_u32.. {
             let path = format!("/owned/{name}/{number}");
-            let answer = Ask::new("GET", &edge(name), path).send(PATIENCE).await;
+            let answer = Ask::new("GET", &edge(name), path).send(TIMEOUT).await;
             let names_owner =
                 |value: &HeaderValue| value.to_str().is_ok_and(|it| it.contains(owner));
             if answer.is_some_and(|got| got.headers.get_all("cache-status").iter().any(names_owner))
