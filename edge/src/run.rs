@@ -486,7 +486,7 @@ async fn stop_after_handover(
 ) -> Result<(), RunError> {
     let leaving = async {
         signal.cancelled().await;
-        // An upgrade has done both before its handover.
+        // Skip both steps after an upgrade, which has done them before its handover.
         if !handover::is_replaced() {
             let announced = sleep(edge.keep_alive.stop(edge.clock.millis()));
             leave(&edge).await;
@@ -509,7 +509,7 @@ fn client_slots(edge: &Edge, cores: usize, memory_limit: u64) -> Arc<ConnectionS
     let max = clamp_to_limit("accept.max_connections", wanted, open_files::for_clients(cores));
     // Each listener holds a permit while it waits for a client: with fewer, some would never accept one.
     let listeners = cores * if edge.tls.is_some() { 2 } else { 1 };
-    // A default ends with the resources, so idle connections must then make room.
+    // Close idle connections to make room if the limit comes from the machine's resources.
     let closes_idle = edge.settings().accept.max_connections.is_none() || max < wanted;
     ConnectionSlots::new(max.max(listeners), closes_idle, memory_limit)
 }

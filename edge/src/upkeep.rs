@@ -114,7 +114,8 @@ async fn acquire_disk(edge: Arc<Edge>) -> Option<!> {
     let disk = edge.disk.as_ref()?;
     handover::wait_for(Step::Accepting).await;
     while disk.is_waiting() {
-        // An old process that fails to pass it on releases it when it exits.
+        // Retry as soon as the old process exits, which releases a disk that it has failed to pass
+        // on.
         let has_exited = timeout(TICK_INTERVAL, handover::wait_for(Step::OldExited)).await.is_ok();
         try_acquire_disk(&edge).await;
         if has_exited {

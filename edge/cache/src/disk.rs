@@ -317,7 +317,8 @@ impl Disk {
             );
         }
         self.clock_went_back.store(clock_went_back, Ordering::Relaxed);
-        // Even without the content: they are about the copies at other edges.
+        // Load the tombstones even if the content was cleared: they apply to the copies at other
+        // edges.
         self.tombstone_files.load(&self.timestamp());
         let path = self.dir.config.folder.display();
         let starts = dir.starts();
@@ -379,7 +380,7 @@ impl Disk {
             self.tombstone_files.close(|| self.timestamp());
         }
         if self.relay.get().is_some() {
-            // Running requests still read from it.
+            // Leave the content open in an upgrade, because running requests still read from it.
             self.content.load_full().iter().for_each(|content| content.stop_writing());
         } else if let Some(content) = self.content.swap(None) {
             content.close();

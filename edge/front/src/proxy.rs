@@ -153,7 +153,8 @@ impl Proxy {
 
     /// See [`ReachedLimits::list_recent`].
     pub(crate) fn list_reached_limits(&self) -> Vec<(&'static str, String)> {
-        // HTTP/1 clients are not refused then, but wait in the backlog.
+        // Record a full listener here, since its HTTP/1 clients are not refused, but wait in the
+        // backlog.
         if self.0.front.memory.has_full_listener() {
             self.0.reached_limits.record("limits.max_connections", sys::now());
         }

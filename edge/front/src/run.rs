@@ -363,7 +363,8 @@ impl ClientListeners {
         stop: CancellationToken,
     ) {
         stop.run_until_cancelled(self.front.wait_until_ready(self.ready_timeout)).await;
-        // The holder's sockets have queued the clients of the whole restart, which would all fail.
+        // Wait for an edge, or the clients that the holder's sockets have queued during the restart
+        // would all fail.
         if self.front.config.holder.is_some() && self.front.site.is_some() {
             stop.run_until_cancelled(edge_probes::wait_for_running_edge(&self.front)).await;
         }
@@ -416,7 +417,7 @@ impl RedirectService {
         connection: &Connection,
     ) -> Option<Proxy> {
         let config = &self.front.config;
-        // Without the secret, edges take this node for the client.
+        // Require the secret: without it, edges take this node for the client.
         let proxy =
             self.proxy.as_ref().filter(|_| is_purge(request) && config.secret_file.is_some())?;
         // This listener reads no PROXY header, and a TCP load balancer passes on a forged

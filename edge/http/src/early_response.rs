@@ -93,7 +93,7 @@ impl BodyWatch {
             _ if response.status() == StatusCode::SWITCHING_PROTOCOLS => {}
             // hyper reads before it polls again. It then skips the body, or adds the header itself.
             Progress::Dropped => tokio::task::yield_now().await,
-            // An upload that continues may be dropped at any time.
+            // Announce the close, because an unfinished upload may be dropped at any time.
             Progress::Reading | Progress::Failed => {
                 response
                     .headers_mut()

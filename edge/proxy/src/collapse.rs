@@ -188,11 +188,12 @@ impl Collapser {
         shard.remove_expired(now);
         let is_uncacheable = shard.uncacheable.get(key).is_some_and(|until| now < *until);
         let is_joinable = |flight: &&Arc<Flight>| {
-            // Such requests share only failures, which need no wait.
+            // A request that needs its own response joins only a failed fetch, which takes no wait.
             if (is_uncacheable || filter.needs_own_fetch) && flight.failure_expiry().is_none() {
                 return false;
             }
-            // The peer of that fetch may be the edge that is waiting for this request.
+            // Another edge's request must not join a fetch through an owner, which may be that same
+            // edge.
             if is_from_edge && flight.start.owner.is_some() {
                 return false;
             }

@@ -204,8 +204,9 @@ impl Fetch {
             validated = None;
             reply = send(purpose(None)).await;
         }
-        // After a failure, load a copy from the disk or a sibling. Before the verdict, so that a 5xx
-        // is not cached over it. Boxed, so that the future of every fetch stays small.
+        // After a failure, load a copy from the disk or a sibling. Do it before the verdict, so
+        // that a 5xx is not cached over it. Box the call, so that the future of every fetch stays
+        // small.
         if sibling::needs_search(context, &reply) {
             let is_missing = lacks_fallback(context, key, forward);
             Box::pin(sibling::load_fallbacks(context, key, is_missing)).await;

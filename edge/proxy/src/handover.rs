@@ -160,7 +160,8 @@ async fn send_before_stop(edge: &Edge, sender: &mut Sender<'_>) {
     let mut idle_attempts = 0;
     loop {
         let moved_before = sender.count_moved();
-        // A successor that has just started may be the only edge that can take the cache.
+        // Keep trying while a new edge is not listed yet: it may be the only one that can take the
+        // cache.
         if sender.send_once().await.is_ok() && !edge.peers.load().siblings.expects_sibling {
             return;
         }

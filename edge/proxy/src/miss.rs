@@ -217,7 +217,8 @@ impl<'a> Miss<'a> {
                 if error.is_client_error() && !self.is_leader {
                     return None; // the leader's own request was at fault
                 }
-                // A breaker may have refused that request only because its client has a stale response.
+                // Try again: a breaker may have refused the leader only because it has a stale
+                // response.
                 if matches!(**error, FetchError::DestinationUnavailable { .. })
                     && !self.is_own_fetch()
                     && !has_stale_fallback(self.context, self.key, &self.forward)
@@ -322,7 +323,8 @@ impl<'a> Miss<'a> {
 
     fn join_or_lead(&mut self) -> CollapseRole {
         self.record_media_request();
-        // One user's fetch of a guest's image starts the guest check for all.
+        // Collapse users' requests for a guest's image, so that one fetch starts the guest check
+        // for all.
         if self.tried.is_empty() && self.has_unproven_asset() {
             let role = self.join_or_lead_as(&self.key.subkey("users"));
             if !self.is_leader {
@@ -404,7 +406,7 @@ impl<'a> Miss<'a> {
     /// Starts the fetch in a task, or returns it for this request to run while it waits.
     fn start_fetch(&self, leader: LeaderGuard) -> Option<InlineFetch<'a>> {
         let mut fetch = self.build_fetch(leader);
-        // A 304 would confirm parts that do not answer this request.
+        // Do not validate cached parts that cannot answer this request: a 304 would be useless.
         fetch.forward.validate.take_if(|stored| {
             matches!(stored.body(), StoredBody::Parts(_))
                 && !respond::can_satisfy(&self.context.view(), stored)

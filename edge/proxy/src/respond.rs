@@ -527,7 +527,8 @@ pub(crate) fn from_upstream(
     status: &CacheStatus<'_>,
 ) -> Response<Body> {
     let mut response = response.map(Body::upstream);
-    // Not for a child edge, which may cache the response and compresses for its own client.
+    // Do not compress for a child edge, which may cache the response and compresses for its own
+    // client.
     if site.config.compression.uncacheable
         && !client.is_from_edge()
         && !client.is_signed()

@@ -22,7 +22,7 @@ impl ImageTypes {
     pub fn new(names: &[String]) -> Self {
         let build_value = |subset: usize| {
             let chosen = names.iter().enumerate().filter(|(bit, _)| (subset >> bit) & 1 == 1);
-            // Without the wildcard, an origin that has only a JPEG could respond with 406.
+            // Always add the wildcard, or an origin that has only a JPEG could respond with 406.
             let others = if subset == 0 { "*/*" } else { "*/*;q=0.8" };
             let members: Vec<_> = chosen.map(|(_, name)| name.as_str()).chain([others]).collect();
             HeaderValue::try_from(members.join(",")).ok()

@@ -156,7 +156,8 @@ pub fn check_audience<F, S: AsRef<StoredHead<F>> + Clone>(
         Decision::Forward(_) | Decision::Unsatisfiable => return decision,
     };
     let is_passed_by = stored.as_ref().is_passed_by(request.headers);
-    // Only a user's own request shows that the origin sends it another image than a guest.
+    // Do not revalidate a guest's image for a user: only the user's own request shows that the
+    // origin sends it another.
     let has_lost_proof = matches!(decision, Decision::Forward(_))
         && stored.as_ref().is_guessed_media()
         && !client.is_guest(policy);

@@ -201,7 +201,7 @@ fn find_needed_permit<F>(
     if head.is_error() && !head.audience.includes(client.kind) {
         return None;
     }
-    // The origin has not failed. It expects to see each request, or sends something else by now.
+    // Wait for a slow origin if it expects to see each request, or sends something else by now.
     let is_passed_by = client.is_script && head.is_only_for_navigations();
     if cause.is_transient() && (head.needs_own_fetch() || head.is_superseded || is_passed_by) {
         return None;

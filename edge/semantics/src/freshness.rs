@@ -104,7 +104,8 @@ pub fn compute_lifetime(
         return Lifetime { length: explicit.length.min(MAX_DELTA), ..explicit };
     }
     let negative = policy.negative.lifetime(response.status);
-    // With Last-Modified it is a real resource, not an ad hoc error page: §4.2.2 applies.
+    // Use no negative TTL with `Last-Modified`, which marks a real resource rather than an ad hoc
+    // error page: §4.2.2 applies.
     if let Some(length) = negative.filter(|_| !response.headers.contains_key(LAST_MODIFIED)) {
         return Lifetime { length: length.min(MAX_DELTA), source: LifetimeSource::Negative };
     }
@@ -112,7 +113,8 @@ pub fn compute_lifetime(
     if !is_heuristically_cacheable(response.status) && !effective.directives.public {
         return unspecified; // §4.2.2
     }
-    // It has no defined meaning in a response (§5.4), but browsers obey it, so origins rely on it.
+    // Obey `Pragma: no-cache`. It has no defined meaning in a response (§5.4), but browsers obey
+    // it, so origins rely on it.
     if has_pragma_no_cache(response.headers) {
         return unspecified;
     }
@@ -125,7 +127,7 @@ pub fn compute_lifetime(
     {
         return Lifetime { length, source: LifetimeSource::Heuristic };
     }
-    // A cached stream would replay old events to new clients.
+    // Give no default TTL to errors, or to streams, which would replay old events to new clients.
     if response.status.as_u16() >= 400 || is_event_stream(response.headers) {
         return unspecified;
     }

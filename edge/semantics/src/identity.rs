@@ -62,7 +62,8 @@ fn has_credential_word(name: &str) -> bool {
     {
         return false;
     }
-    // As in `X-JFrog-Art-Api`. Elsewhere in a name it is no key, as in `X-Api-Version`.
+    // `api` marks a key only at the end of a name: in `X-JFrog-Art-Api`, but not in
+    // `X-Api-Version`.
     name.ends_with("-api") || CREDENTIAL_WORDS.iter().any(|word| name.contains(word))
 }
 

@@ -98,7 +98,7 @@ pub fn varies_beyond_cors(one: &Vary, other: &Vary, request: &HeaderMap) -> bool
 }
 
 fn is_ignored(name: &HeaderName, vary: &Vary, request: &HeaderMap) -> bool {
-    // Another encoding has another length.
+    // `Accept-Encoding` needs no check, because another encoding has another length.
     *name != ACCEPT_ENCODING
         && request.contains_key(name)
         && !vary.names().any(|known| known == name)

@@ -26,7 +26,8 @@ const ROUTER_HEADERS: [&str; 7] =
 /// Whether origins commonly choose a response by this header of a browser.
 pub fn selects_response(name: &HeaderName) -> bool {
     let mut starts = ["accept", "sec-fetch-", "sec-purpose"].iter().chain(&ROUTER_HEADERS);
-    // The page's URL and the answer to a prompt may have a secret.
+    // Exclude htmx's headers with the page's URL and the answer to a prompt, which may have a
+    // secret.
     let is_free_text = matches!(name.as_str(), "hx-current-url" | "hx-prompt");
     matches!(*name, ORIGIN | RANGE | USER_AGENT)
         || SCRIPT_HEADERS.contains(name)

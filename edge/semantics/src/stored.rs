@@ -262,7 +262,7 @@ impl DraftHead {
         if !self.validators.is_empty() {
             return Ok(());
         }
-        // With `no-cache`, a TTL would not help.
+        // Blame the missing TTL only without `no-cache`, with which a TTL would not help.
         if self.lifetime_source == LifetimeSource::Unspecified && !self.no_cache {
             return Err(NotStored::NoLifetime);
         }

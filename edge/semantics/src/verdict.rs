@@ -200,7 +200,7 @@ impl Candidate<'_> {
                 None
             }
         };
-        // An update keeps the encoding of the cached body.
+        // Skip this check for an update, which keeps the encoding of the cached body.
         if request.keeps_codings
             && update.is_none()
             && !has_keyed_codings(request.headers, response.headers)
@@ -264,7 +264,8 @@ impl Candidate<'_> {
         if !head.vary.is_empty() && varies_by_edge(response.headers) {
             return Err(NotStored::VaryByEdge);
         }
-        // An error page is fetched for the edge, and an update has the body of a navigation.
+        // Do not cache a script's response in place of a navigation's. An error page is fetched for
+        // the edge, and an update has the body of a navigation, so both pass.
         if matches!(source, Source::Get | Source::Proven) && head.is_passed_by(request.headers) {
             return Err(NotStored::Script);
         }
@@ -282,7 +283,8 @@ impl Candidate<'_> {
         if setting == Some(false) || !head.has_stated_ttl() {
             return false;
         }
-        // No other client gets such a variant, and a function writes its TTL for this cache.
+        // Allow a variant that no other client gets, and a function's entry, whose TTL is meant for
+        // this cache.
         if head.vary.covers(identity) || matches!(self.source, Source::CacheApi) {
             return true;
         }

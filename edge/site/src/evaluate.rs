@@ -81,7 +81,8 @@ pub fn decide_cache(
     let Requester { site, matched, headers, .. } = *client;
     let request = &RequestView { method, headers };
     let mut decision = decide_reuse(site, matched, request, found, now);
-    // A `no-cache` response from before the `last_resort` rule. A client's directives may refuse it.
+    // Allow a `no-cache` response from before the `last_resort` rule as a fallback, unless a
+    // client's directives may refuse it.
     if let Decision::Forward(Forward { validate: Some(stored), stale: stale @ None, .. }) =
         &mut decision
         && stored.head().may_be_last_resort()

@@ -101,7 +101,8 @@ impl<'a> Requester<'a> {
         if self.reader == Reader::Function {
             return true;
         }
-        // A fetch for the cache has no dropped parameters.
+        // Ignore the parameters that the site drops, because a fetch for the cache does not send
+        // them.
         let sent = strip_unkeyed(target, self.site.query_policy(self.matched));
         sent.is_none_or(|sent| has_secret_parameter(&sent))
     }

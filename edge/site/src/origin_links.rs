@@ -39,7 +39,8 @@ pub fn rewrite_origin_links(
     for name in LINK_HEADERS {
         let Some(text) = headers.get(&name).map(read_link_header) else { continue };
         let Some([before, link, after]) = split_link(&name, &text) else { continue };
-        // An origin that insists on its own host would cause a redirect loop.
+        // Keep a link to the requested URL absolute, or an origin that insists on its own host
+        // would cause a redirect loop.
         let may_loop = matches!(*method, Method::GET | Method::HEAD)
             && name != header::CONTENT_LOCATION
             && !headers.contains_key(header::SET_COOKIE);

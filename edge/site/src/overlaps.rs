@@ -67,7 +67,8 @@ impl<'a> Mount<'a> {
     pub(crate) fn list_overlaps(&self, all: &[Self]) -> Box<[Overlap]> {
         let mut overlaps = BTreeSet::new();
         for other in all {
-            // Whatever the base paths are: a server may have one application below several.
+            // Add this overlap whatever the base paths are: a server may have one application below
+            // several.
             if self.is_route && !other.is_route && self.origin.is_same_server(other.origin) {
                 overlaps.insert(Overlap {
                     root: String::new(),

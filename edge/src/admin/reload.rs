@@ -24,7 +24,7 @@ const MAX_FILE_SIZE: u64 = 64 << 20;
 /// # Errors
 /// If one of them cannot be read.
 pub fn hash_config_files(file: &Path) -> io::Result<String> {
-    // As written: variables differ between edges.
+    // Hash the text without expanding variables, which differ between edges.
     let hash_file = |file: &Path| match read_text_file(file, MAX_FILE_SIZE) {
         Ok(text) => Ok(xxh3_64(text.as_bytes())),
         Err(error) => Err(io::Error::other(error.to_string())),

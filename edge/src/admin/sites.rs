@@ -83,7 +83,8 @@ impl Admin {
         };
         match self.sites.preview_site(&self.edge, name, value.clone()) {
             Ok(preview) => drops_site(preview.dropped),
-            // A rejected site purges nothing, but only replicas know the secrets of old revisions.
+            // A rejected site purges nothing. Assume a purge if it is redacted, though: only
+            // replicas know the secrets of old revisions.
             Err(_) => is_redacted(value),
         }
     }

@@ -474,7 +474,8 @@ impl ChangeStream {
                 if progress.cursor.is_some() {
                     progress.received_keys.clear();
                 }
-                // First, so that a fetch with the new stamp requires this purge of its parent.
+                // Announce the cursor first, so that a fetch with the new stamp requires this purge
+                // of its parent.
                 edge.cursors
                     .announce(&progress.merge_cursor(cursor.clone()), edge.epochs.current());
                 edge.purger.receive_purge(
@@ -560,7 +561,8 @@ impl ChangeStream {
 /// Begins the snapshot of another log, which ends at `cursor`.
 fn begin_restore(edge: &Edge, progress: &mut Progress, cursor: &Cursor) {
     let Some(own) = &progress.cursor else { return };
-    // First, so that no fetch with a new stamp trusts a parent that is still in the former log.
+    // Begin the restore first, so that no fetch with a new stamp trusts a parent that is still in
+    // the former log.
     progress.shared_entries =
         edge.cursors.begin_restore(own, cursor, edge.epochs.current(), edge.clock.mono());
     progress.merges_cursors = false;

@@ -315,7 +315,8 @@ impl Registrar {
         // The identity starts the change stream, which makes the edge ready. So the first clients
         // already use its peers and shields.
         let fetched = state.peers.fetch_list(&self.edge, connection, &identity).await;
-        // It also makes the disk usable. A predecessor has passed its notices on.
+        // The identity also makes the disk usable, so wait for the siblings' notices first. In an
+        // upgrade, the old process has passed them on.
         if !handover::has_predecessor() {
             wait_for_notices(&self.edge).await;
         }
@@ -392,7 +393,8 @@ impl Registrar {
             let needs_peers = *self.edge.handover.needs_peers.borrow();
             let declaration = self.stream.next_declaration();
             let ping = Ping {
-                // It acknowledges purges, which the old process of an upgrade does not get.
+                // Send the cursor only once the old process of an upgrade has closed: it
+                // acknowledges purges, which that process does not get.
                 cursor: self.stream.cursor().filter(|_| handover::has_reached(Step::OldClosed)),
                 fail_closed: declaration.fail_closed,
                 lease_by: state.lease_by,

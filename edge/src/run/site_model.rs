@@ -111,7 +111,7 @@ impl SiteModel {
             Err(reason) => Some(reason.token()),
             Ok(head) if head.has_ttl() || !head.stale_while_revalidate.get().is_zero() => None,
             Ok(head) if head.no_cache || head.lifetime_source.is_explicit() => Some("no-cache"),
-            // A guessed TTL of zero grows with the age of the file.
+            // Do not report a guessed TTL of zero, which grows with the age of the file.
             Ok(head) => (head.lifetime_source == LifetimeSource::Unspecified)
                 .then_some(NotStored::NoLifetime.token()),
         }

@@ -94,7 +94,8 @@ pub(super) async fn take_over(
     stop: CancellationToken,
 ) -> Result<(), RunError> {
     if handover::has_predecessor() {
-        // The configuration may name another folder now.
+        // Ignore the old process's disk if this one has its own: the configuration may name another
+        // folder.
         let predecessor = predecessor.filter(|_| !edge.journal.is_persistent());
         let gets_disk = predecessor.is_some();
         let unfollow = CancellationToken::new();

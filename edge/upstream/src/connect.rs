@@ -105,7 +105,7 @@ pub(crate) async fn acquire_connection(
         if let Some(slot) = find_open() {
             return Ok(AcquiredConnection::Http2(slot, true));
         }
-        // Otherwise the origin's protocol or stream limit has changed meanwhile: start over.
+        // Start over if the origin's protocol or stream limit has changed meanwhile.
         if pool.permits_per_connect() == permit_count && !pool.prefers_http1() {
             permit = acquired.ok();
             break;

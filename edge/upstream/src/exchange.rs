@@ -474,7 +474,7 @@ async fn send_over_http2(
         let close_reason = connection.client().close_reason();
         let is_rejected = close_reason == Some(CloseReason::Rejected);
         if is_rejected && is_risky && was_sent {
-            // Like the 4xx of HTTP/1.1, this is no failure of the origin.
+            // Blame the request rather than the origin, as a 4xx would over HTTP/1.1.
             let reason = "the origin rejects its long URL, large headers or trailers";
             return Err(FetchError::HttpRequestError { reason }.into());
         }
@@ -526,7 +526,7 @@ async fn send_over_http2(
                 return Err(ExchangeFailure { error: refused_stream_error(upstream), unsent });
             }
         };
-        // After a rejection, this request may be the one that ends connections.
+        // Stop sharing a connection after a rejection: this request may be the one that ends them.
         may_share &= !is_rejected && replays < MAX_REPLAYS;
         if was_sent {
             count_replay(upstream);

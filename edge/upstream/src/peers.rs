@@ -217,7 +217,7 @@ impl PeerTable {
 fn build_config(edge: &Peer) -> UpstreamConfig {
     let hour = HumanDuration::secs(3_600);
     let count = |count| NonZeroU32::new(count).unwrap_or(NonZeroU32::MIN);
-    // Within the open file limit, which would otherwise warn of a key that nobody has set.
+    // Stay within the open file limit, or the edge would warn of a key that nobody has set.
     let files = u32::try_from(open_files::for_origins() / 2).unwrap_or(u32::MAX);
     let max_requests = count(derive_max_requests().max(4_096).min(files));
     UpstreamConfig {

@@ -39,7 +39,8 @@ pub fn watch_for_restart(upstream: &Arc<Upstream>, error: &FetchError, tasks: &T
     }
     let now = upstream.clock.mono();
     let is_down = is_refusal(error);
-    // The requests that die with an origin can open its breaker before any is refused.
+    // Probe after a broken connection too: the requests that die with an origin can open its
+    // breaker before any is refused.
     let needs_check = is_broken_connection(error)
         && (!upstream.restart.max_wait.is_zero()
             || upstream.guard.breaker(now).phase == BreakerPhase::Open);

@@ -269,7 +269,8 @@ impl Upstream {
         let name = format!("{site}/{}", name.strip_prefix("http://").unwrap_or(name));
         Ok(Arc::new(Self {
             allowed,
-            // Not so for an origin of the edge, which sites with different hosts share.
+            // Only a site's own origin has a fixed host: sites with different hosts share those of
+            // the edge.
             has_fixed_host: config.authority.is_some(),
             ..Self::new(&name, config, None, None, cores, clock, existing)?
         }))

@@ -215,7 +215,7 @@ impl SiblingView {
     /// The siblings that may have `key`, in the order in which to ask them. With `is_thorough`,
     /// also those that can only have a hot copy.
     pub fn list_sources(&self, key: &str, is_thorough: bool, now: Instant) -> Vec<&Sibling> {
-        // Another edge with another list may send its request here, and not to the owner.
+        // Include the owner: an edge with another list of owners may send its request here instead.
         let owner = if self.owns(key) { None } else { self.list_owners(key).next() };
         let is_owner = |sibling: &Sibling| owner == Some(sibling.name());
         let candidates =

@@ -36,7 +36,7 @@ const MAX_SHORT_WORD: usize = 4;
 pub fn is_secret_parameter(name: &[u8]) -> bool {
     let words = split_words(name);
     let joined = words.concat();
-    // That of OAuth. As a word, it would match `country_code`.
+    // Match OAuth's `code` only as a whole name: as a word, it would match `country_code`.
     if joined == "code" {
         return true;
     }

@@ -110,7 +110,7 @@ impl Spool {
         match self.file_limit {
             None => self.tail = Received::default(),
             Some(_) if self.tail.try_append(data, limits.memory) => {}
-            // It would fit if it had the memory to itself.
+            // Blame the total if the body would fit with the memory to itself.
             Some(UploadLimit::Share) if in_memory <= limits.memory.limit() => {
                 return Err(UploadLimit::Total);
             }

@@ -72,7 +72,7 @@ impl Timestamp {
     /// How long ago an encoded instant was. `None` if the clock has gone back since.
     pub(super) fn elapsed_since(&self, at: [u64; 2], boot: [u8; 16]) -> Option<Duration> {
         let [wall, since_boot] = at.map(Duration::from_millis);
-        // Zero is any time before that boot.
+        // Use the boot clock unless the value is zero, which stands for any time before that boot.
         if boot == self.boot && !since_boot.is_zero() {
             return Some(self.since_boot.saturating_sub(since_boot));
         }
@@ -335,7 +335,8 @@ impl RecordDecoder<'_> {
     /// login. Not even a 304 clears it, as a guest's page may have the same validator.
     fn infer_audience(&self, head: &mut StoredHead<HeaderLines>) -> Option<Audience> {
         let headers = unpack_head(head).original_headers();
-        // Those releases kept a response after the rule with its TTL was removed.
+        // Check that the rule with the TTL still exists: those releases kept a response after its
+        // removal.
         let rules = self.site.apply_rules(self.key.as_str(), head.status, &headers).overrides;
         let has_lost_rule = head.lifetime_source == LifetimeSource::Rule
             && rules.lifetime.is_none_or(|ttl| ttl.is_zero());
@@ -363,7 +364,8 @@ impl RecordDecoder<'_> {
 
     /// Applies the current rules to a variant from before version 5. `None`: it must not be used.
     fn migrate(&self, head: &mut StoredHead<HeaderLines>) -> Option<()> {
-        // A slice is reached only through the head of its file, and an error page is the edge's own.
+        // Skip subkeys: a slice is reached only through the head of its file, and an error page is
+        // the edge's own.
         if split_subkey(self.key.as_str()).1.is_some() {
             return Some(());
         }

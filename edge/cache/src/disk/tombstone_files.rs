@@ -90,7 +90,8 @@ impl TableFile {
             decode_file(&fs::read(&self.path)?).ok_or(ErrorKind::InvalidData)?;
         records.sort_unstable_by_key(|record| record.at); // so that the oldest are displaced first
         for TombstoneRecord { name, at, spared } in records {
-            // If the clock has gone back, it voids all copies so far.
+            // If the clock has gone back, use an age of zero, so that the tombstone voids all
+            // copies so far.
             let age = timestamp.elapsed_since(at, boot).unwrap_or_default();
             let tombstone = Tombstone::from_age(timestamp.now.mono, age, spared, self.was_cached);
             tombstones.record(&name.as_str().into(), tombstone);

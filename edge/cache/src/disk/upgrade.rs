@@ -114,7 +114,7 @@ impl Successor {
             drained.await;
             timeout(SYNC_TIMEOUT, relay.flush()).await
         };
-        // Its clients wait until the marker exists.
+        // Hold the unsent batch, so that its clients wait until the bypass marker exists.
         let _unsent = tokio::select! {
             batch = sending => Some(batch),
             flushed = finished => if flushed.is_ok() { return } else { None },

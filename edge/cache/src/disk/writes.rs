@@ -166,7 +166,8 @@ impl LowerTier<CacheObject> for Disk {
     fn oldest_stamp(&self) -> Option<u64> {
         match &*self.content.load() {
             Some(content) => content.oldest_stamp(),
-            // Purges also apply to the records that the next process will find there.
+            // Keep all purges while the directory is in use: they apply to the records that the
+            // next process will find there.
             None => self.dir.is_in_use().then_some(0),
         }
     }

@@ -431,7 +431,7 @@ impl Epochs {
     /// affected.
     pub fn mark_unconfirmed(&self) -> u64 {
         let mut writer = self.writer.lock();
-        // Before the epoch is published, like a selector.
+        // Set this before the epoch is published, as is done for a selector.
         self.set_confirmed_from(self.current() + 1);
         self.apply_locked(&mut writer, [], PurgeStrength::Hard, PurgeReach::Every, identity)
     }

@@ -253,7 +253,7 @@ impl SelectorTable {
             }
             self.for_each_prefix(&resource, |_, hash| read(hash));
         }
-        // Again, because the site is the shortest prefix, and so was read before the longer ones.
+        // Read the site again: as the shortest prefix, it was read before the longer ones.
         read(self.site_hash(resource.site));
         read(self.hashes.all());
         newest.raise(self.newest_global());

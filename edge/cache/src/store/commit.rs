@@ -99,7 +99,7 @@ impl Store {
         if weight > self.quotas.set_limit(self.slots.capacity(), share) {
             return false;
         }
-        // First, or a full store would make room at the cost of other sites.
+        // Enforce the quota first, or a full store would make room at the cost of other sites.
         self.enforce_quota(entry.key(), weight);
         let stored = self.commit(ticket, entry, request);
         self.enforce_quota(stored.key(), 0); // other cores may have used the same room

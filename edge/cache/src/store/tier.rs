@@ -22,7 +22,8 @@ impl Store {
             self.has_outage_copies.store(true, Relaxed);
         }
         match event {
-            // No request gets a hit for an outage copy, so its misses have other causes.
+            // Do not record a lone outage copy: it never gives a hit, so its misses have other
+            // causes.
             TableEvent::Inserted if others.is_empty() => {}
             // A key is recorded as purged on insertion, because purges do not visit the entries.
             TableEvent::Inserted => self.history.record(slot.key(), RemovalCause::Purged),
@@ -79,7 +80,8 @@ impl Store {
             }
             TableEvent::Inserted | TableEvent::Removed => tier.invalidate(slot.key_str()),
             TableEvent::Popular => tier.persist(variants),
-            // Persisting it again would count as a use of its record.
+            // Skip a rarely used entry that is on disk: persisting it again would count as a use of
+            // its record.
             TableEvent::Evicted
                 if uses < self.min_uses
                     && variants.iter().all(|stored| stored.copy_state() == CopyState::Current) => {}

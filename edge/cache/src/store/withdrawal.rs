@@ -122,7 +122,7 @@ impl Store {
     pub fn apply_tombstone(&self, key: &CacheKey, name: &str, tombstone: Tombstone) {
         let is_covered = |old: &CacheObject| {
             let is_spared = old.head().is_outage_copy() && is_invalidation(name);
-            // Those that are withdrawn here wait for their recheck.
+            // Keep the responses that this edge has withdrawn itself: they wait for their recheck.
             !is_spared && !old.is_withdrawn() && tombstone.covers(old.head())
         };
         let variants = self.variants(key.as_str());

@@ -118,7 +118,7 @@ impl Failover {
         let ProxiedRequest { input: SteeringInput { client, key_target, .. }, tried, .. } = request;
         let view = self.front.view.load();
         let is_replayable = request.is_replayable();
-        // Requests that can fail over find out whether a refusal has ended.
+        // Send replayable requests to an edge that has refused, to find out whether that has ended.
         let is_risky = |edge: &Candidate| {
             self.edges.is_hung(edge)
                 || !is_replayable && self.edges.has_refused(edge, request.host())
@@ -187,7 +187,7 @@ impl Failover {
         }
         let mut retry_edge = None;
         let mut failure = None;
-        // It names the cause, so the client gets it if no other edge responds.
+        // Keep an edge's refusal for the client in case no other edge responds: it names the cause.
         let mut refusal = None;
         while request.tried.len() < MAX_ATTEMPTS
             && let Some(edge) = self.select_edge(request).or_else(|| retry_edge.take())

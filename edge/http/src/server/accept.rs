@@ -103,7 +103,8 @@ impl<H: Handler> Listener<H> {
         let park_cutoff = self.find_time_before(PARK_AFTER);
         for connection in open.lock().values() {
             match connection.find_timeout(&limits) {
-                // It was counted when it began to close.
+                // Do not count this timeout again: it was counted when the connection began to
+                // close.
                 Some(TimeoutKind::Idle) if connection.is_closing() => connection.abort(),
                 Some(TimeoutKind::Idle) => {
                     self.handler.count_timeout(TimeoutKind::Idle);
@@ -294,7 +295,7 @@ impl<H: Handler> RunningListener<H> {
             lame_duck = lame_duck.max(HANDOVER_GRACE);
         }
         if !lame_duck.is_zero() {
-            // Again, for the connections that were parked.
+            // Repeat the order for the connections that were parked.
             self.for_each_open(Connection::close_after_next_response);
             self.join_tasks_until(sleep(lame_duck)).await;
         }

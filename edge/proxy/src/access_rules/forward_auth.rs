@@ -135,7 +135,8 @@ impl AuthCheck {
         let forwarded = forwarded.into_iter().filter_map(|(name, value)| {
             Some((HeaderName::from_static(name), value.as_bytes().try_into().ok()?))
         });
-        // An identity is from an earlier check, and cookies are joined below.
+        // Skip identity headers, which are from an earlier check, and cookies, which are joined
+        // below.
         let sent = client_headers.iter().filter(|(name, _)| {
             is_sent(name) && !site.auth.is_identity_header(name) && *name != header::COOKIE
         });
@@ -179,12 +180,13 @@ impl AuthCheck {
             Box::new(self.core.count_response(&self.site, Outcome::Rejected, rejection))
         })?;
         let mut granted = Grant::default();
-        // The client's URL comes first, so that a login leads back to it.
+        // Check the client's URL first, so that a login leads back to it.
         for target in iter::once(&self.target).chain(&self.aliases) {
             for method in methods {
                 let Grant { identity, effects } =
                     self.check_target(service, method, target).await?;
-                // Services name no user for a public URL.
+                // Do not replace an identity with an empty one: services name no user for a public
+                // URL.
                 if granted.identity.is_empty()
                     || identity.iter().any(|(_, lines)| !lines.is_empty())
                 {
@@ -297,7 +299,8 @@ fn is_sent(name: &HeaderName) -> bool {
             || is_override(name.as_str())
             || is_internal(name)
             || matches!(*name, header::HOST | header::FORWARDED);
-    // These would apply to the check itself: its 304 would confirm the client's copy of the page.
+    // Omit headers that would apply to the check itself. With a condition, for example, a 304 from
+    // the service would confirm the client's copy of the page.
     let affects_exchange = is_range_or_condition(name)
         || is_dictionary_header(name)
         || matches!(*name, header::CONTENT_LENGTH | header::EXPECT)

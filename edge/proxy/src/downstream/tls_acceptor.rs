@@ -136,7 +136,7 @@ impl TlsAcceptor for ClientTlsAcceptor {
             let state = stream.get_ref().1;
             let chain = || state.peer_certificates().unwrap_or_default().to_vec();
             let client_chain = site.map(|site| ClientChain::new(site, chain()));
-            // It has no `peer_names`: a visitor's certificate must never pass for that of a node.
+            // Leave `peer_names` empty: a visitor's certificate must never pass for that of a node.
             let server_name = state.server_name().map(str::to_owned);
             let handshake = Handshake { server_name, ..Handshake::default() };
             let stream = DownstreamTls::new(stream, self.tls.track_connection());

@@ -45,7 +45,7 @@ pub(super) fn offer_cookie(
 ) {
     let Some(name) = &site.config.affinity_cookie else { return };
     let choices = site.origins_for(client.plan.rules());
-    // Neither a shield nor `fallback_origin` is a choice.
+    // Offer a cookie only for one of several origins, not for a shield or `fallback_origin`.
     if choices.len() < 2
         || !choices.iter().any(|choice| choice.name == origin.name)
         || is_chosen(site, client, withheld, origin)

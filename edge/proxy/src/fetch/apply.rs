@@ -88,7 +88,8 @@ impl Fetch {
         let has_copy = forward.validate.is_some()
             || forward.stale.is_some()
             || matches!(forward.reason, Fwd::Stale | Fwd::Request);
-        // Deltas are made at the client's edge, from the versions that it has cached.
+        // Replace an existing copy. Also keep what may be needed for deltas, which the client's
+        // edge makes from the versions that it has cached.
         if has_copy || site.rules.find_delta_pattern(client.all_targets()).is_some() {
             return Storage::Stored;
         }
@@ -151,7 +152,7 @@ impl RequestContext {
         }
         let finding = &finding;
         self.apply_to_key(key, ticket, finding, replaced_for);
-        // In an outage, this client would get the anonymous copy.
+        // Withdraw the anonymous copy too, which this client would get in an outage.
         if finding.withdraws_page(&ClientIdentity::default())
             && let Some(CookielessKey { key, .. }) = self.find_cookieless_key()
         {
@@ -188,7 +189,8 @@ impl RequestContext {
         let Self { core, client, .. } = self;
         let store = &core.edge.store;
         let identity = self.identity();
-        // Before the tickets are voided, so that no sibling's copy slips in between.
+        // Record the tombstone before the tickets are voided, so that no sibling's copy slips in
+        // between.
         if finding.withdraws_page(identity) {
             record_tombstone(self, key, finding);
         }
@@ -220,7 +222,7 @@ fn record_tombstone(context: &RequestContext, key: &CacheKey, finding: &UrlFindi
     }
     let store = &core.edge.store;
     let spared = finding.stored_status();
-    // A cached 404 is in the history too, and crawlers request many of those.
+    // Prefer the variants to the history, which includes the many cached 404s of crawlers.
     let variants = store.variants(key.as_str());
     let was_cached = if variants.is_empty() {
         store.was_cached(key.as_str())

@@ -152,7 +152,7 @@ async fn try_upstreams(
     let mut data_request = DataRequest::remove_app_page(&mut candidates, &client.headers);
     let candidates = &candidates;
     let mut order = order_upstreams(core, options.owner, shields, site, client, withheld, purpose);
-    // Another edge would cache the response without comparing it.
+    // Skip other edges in a guest check: they would cache the response without comparing it.
     if options.is_guest_check() {
         order.retain(|upstream| !upstream.is_shield);
     }
@@ -177,7 +177,8 @@ async fn try_upstreams(
         if let Some(request) = &mut data_request {
             request.keep_first(reply.response);
         }
-        // Passing the 404 on instead would withdraw the next source's cached response.
+        // Fail if the body cannot be sent again: passing the 404 on would withdraw the next
+        // source's cached response.
         body = spare_body.ok_or(FetchError::HttpRequestError {
             reason: "its body is too large to send it again for try_files or fallback_origin",
         })?;
@@ -323,7 +324,7 @@ impl<'a> Attempts<'a> {
         if guard.is_hung() {
             return None; // only shields are marked as hung, so an origin comes later
         }
-        // This parent had another version of the site a moment ago.
+        // Skip a parent that had another version of the site a moment ago.
         if upstream.is_shield
             && upstream.bypasses.should_skip(&site.name, site.version_id(), is_timed, now)
         {

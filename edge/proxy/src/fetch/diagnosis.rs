@@ -139,7 +139,7 @@ fn classify_expiry(context: &RequestContext, head: &StoredHead) -> ExpiryDetails
 
 /// Whether the client has no credentials, and no cookies but those of analytics services.
 fn has_only_analytics(context: &RequestContext) -> bool {
-    // The identity is known already, and spares logged-in users a second pass over their cookies.
+    // Check the known identity first, to spare logged-in users a second pass over their cookies.
     context.identity().is_anonymous() && is_anonymous_visitor(&context.client.headers)
 }
 
@@ -231,7 +231,7 @@ pub(crate) fn name_reason(
     kind: Option<ContentKind>,
 ) -> &'static str {
     let detail = kind.map_or(reason.token(), |kind| separate_data(reason, kind));
-    // A request that is forwarded alone has no response yet.
+    // Detect a stream by `Accept`, because a request that is forwarded alone has no response yet.
     let accept = || context.client.headers.get(header::ACCEPT);
     if detail != NO_TTL
         && reason.classify() == Obstacle::NoTtl
@@ -360,7 +360,8 @@ pub(super) fn examine_unstored(
         return record_detail(context, ANALYTICS_COOKIES);
     }
     let detail = refine_reason(context, reason, response.headers());
-    // Declaring the cookie harmless would not help.
+    // Do not blame the cookie if a guest would get no TTL either: declaring it harmless would not
+    // help.
     let has_no_ttl = reason == NotStored::Cookie
         && detail != VARY_COOKIE
         && predict_for_guest(context, response, times).is_ok_and(|head| head.needs_own_fetch());
@@ -465,8 +466,8 @@ fn compare_bodies(
 /// Records that analytics `inputs` may have changed a response.
 fn record_difference(context: &RequestContext, inputs: &str) {
     let RequestContext { site, client, .. } = context;
-    // The request of a function cannot be repeated without it, and the path of a private page may be
-    // a credential.
+    // Omit the URL of a function's request, which cannot be repeated without the function, and that
+    // of a private page, whose path may be a credential.
     let is_repeatable =
         client.subrequest.is_none() && !site.rules.overrides_no_store(client.plan.rules());
     let authority = client.authority.as_deref().filter(|_| is_repeatable);

@@ -39,7 +39,7 @@ impl Fetch {
         }
         let collapse = &core.edge.collapse;
         let now = core.mono();
-        // Such a fetch is not in the table, where others would find its failure.
+        // Add an uncollapsed fetch to the table, so that other requests find its failure.
         if (leader.is_parallel || collapse.is_uncacheable(&leader.key, now))
             && context.identity().is_anonymous()
             && !core.is_rehearsal()

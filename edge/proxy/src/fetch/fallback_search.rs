@@ -59,7 +59,7 @@ impl Failure {
 
 /// What a 5xx says about the origin.
 pub(crate) fn classify_server_error<B>(response: &Response<B>) -> FallbackCause {
-    // A parent makes its own error if it gets no answer.
+    // Treat a parent's own error as a lost connection: it sends one if the origin does not respond.
     if ShieldFill::from_response(response).is_some_and(|fill| fill.verdict == HopVerdict::Error) {
         return FallbackCause::Disconnected;
     }
@@ -111,7 +111,7 @@ fn find_variant(
     if let Some(own) = find_own_variant(context, key, forward, failure) {
         return Some(own);
     }
-    // A sibling may have supplied one since the lookup, or another encoding may fit.
+    // Look again: a sibling may have supplied a copy since the lookup, or another encoding may fit.
     if !failure.is_transient()
         && is_absent_or_stale(forward)
         && let Some(moved) = look_up(context, key, client.plan.rules(), &client.headers, failure)

@@ -51,7 +51,7 @@ pub(super) fn tag_response<B>(
         add_client_targets(&mut key, client.plan.client_targets().map(AsRef::as_ref));
         sources.add_key(&widen_to_path(&key));
     }
-    // It stays with the response only if the function gets that, rather than a cached one.
+    // Attach the report to the response, so that it is dropped if the function gets a cached one.
     let report = report_response(context, sources, purpose, response);
     response.extensions_mut().insert(report);
     let headers = response.headers();
@@ -82,7 +82,8 @@ fn report_response<B>(
     if !purpose.is_shared() && client.has_override() {
         return SourceReport(Err("a fetch had a header that overrides its URL or method"));
     }
-    // Another host has no rules and gets no credentials by default, so the function can decide.
+    // Leave an external response to the function: its host has no rules, and gets no credentials by
+    // default.
     if site.external_url().is_some() && !headers.contains_key("surrogate-control") {
         return SourceReport(Ok(()));
     }

@@ -143,7 +143,8 @@ fn find_copy(visit: &RequestContext, key: &CacheKey) -> Option<CacheObject> {
     visit.core.edge.store.list_usable(key, now).into_iter().find(|stored| {
         let head = stored.head();
         let is_usable = if head.needs_own_fetch() {
-            // It serves only in outages, so it is fetched again when half of that time has passed.
+            // A copy without a TTL serves only in outages, so renew it when half of its outage time
+            // has passed.
             head.current_age(now)
                 < head.stale_if_disconnected.get().max(head.last_resort_limit()) / 2
         } else {
@@ -192,7 +193,8 @@ impl Check {
             return fetch.leader.flight.complete(FetchResult::Retry);
         }
         let outcome = fetch_and_compare(fetch, expected, hash).await;
-        // A copy that this client cannot use would be fetched again for each of its requests.
+        // Record a success only if this client can use the copy, or each of its requests would
+        // fetch it again.
         if outcome == CheckOutcome::Equal && find_copy(visit, key).is_some() {
             return turn.record_success();
         }
@@ -286,7 +288,7 @@ async fn store_if_equal(
         apply_to_older_copy(fetch, &received);
         return None;
     };
-    // Such a copy would be of no use to the client.
+    // Do not cache a response with `Vary: Cookie`: the client with cookies could not use it.
     if head.vary.names().any(|name| name == COOKIE) {
         return None;
     }
@@ -333,7 +335,7 @@ fn judge_guest(
     mut headers: HeaderMap,
     times: &ExchangeTimes,
 ) -> Option<Storable> {
-    // The user got this body without that cookie.
+    // Ignore the guest's `Set-Cookie`: the user got the same body without it.
     headers.remove(SET_COOKIE);
     let judge = |headers: &HeaderMap| {
         let view = ResponseView { status: StatusCode::OK, headers };

@@ -96,7 +96,7 @@ fn may_be_in_key(visit: &RequestContext, name: &HeaderName) -> bool {
         }
         _ => false,
     };
-    // The key has a hash of the headers that a function has set, and not their names.
+    // With a function key, assume yes: it has a hash of the function's headers, not their names.
     client.function_key().is_some()
         || site.rules.is_key_header(client.plan.rules(), name)
         || site.auth.is_identity_header(name)

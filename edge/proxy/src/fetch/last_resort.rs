@@ -106,7 +106,7 @@ pub(crate) fn serve_copy(
     status: &CacheStatus<'_>,
 ) -> Response<Body> {
     let RequestContext { core, site, client, .. } = context;
-    // A 304 would claim that the origin has confirmed the client's own copy.
+    // Remove the conditions: a 304 would claim that the origin has confirmed the client's own copy.
     let mut headers = client.headers.clone();
     headers.remove(header::IF_NONE_MATCH);
     headers.remove(header::IF_MODIFIED_SINCE);

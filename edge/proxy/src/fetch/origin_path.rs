@@ -110,7 +110,7 @@ impl<'a> OriginPath<'a> {
 
     /// The value of a `Set-Cookie` with its `Path` mapped. `None`: it is unchanged.
     fn map_cookie(&self, target: &str, cookie: &[u8]) -> Option<HeaderValue> {
-        // Browsers reject such a cookie unless its path is `/`.
+        // Leave a `__Host-` cookie unchanged: browsers reject it unless its path is `/`.
         if cookie.get(..HOST_PREFIX.len()).is_some_and(|at| at.eq_ignore_ascii_case(HOST_PREFIX)) {
             return None;
         }

@@ -42,7 +42,8 @@ pub(super) fn start_recheck(rejected: &RequestContext, key: &CacheKey) {
         return core.edge.counters.count_recheck(RecheckResult::Skipped);
     };
     core.edge.counters.rechecks_running.fetch_add(1, Relaxed);
-    // The next source may replace the withdrawn response before the recheck ends.
+    // Read the rank now: the next source may replace the withdrawn response before the recheck
+    // ends.
     let rank = find_withdrawn_rank(rejected, key);
     let key = key.clone();
     drop(core.tasks.spawn(async move {

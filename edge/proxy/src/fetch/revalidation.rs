@@ -69,8 +69,8 @@ impl Fetch {
         if client.method != Method::GET || client.is_signed() {
             return None;
         }
-        // Servers confirm every date that is not before their file's, so a reload would never get
-        // an older file that was put back.
+        // Do not validate a reload by date alone. Servers confirm every date that is not before
+        // their file's, so the client would never get an older file that was put back.
         if stored.head().validators.etag.is_none()
             && RequestDirectives::from_headers(&client.headers).no_cache
         {

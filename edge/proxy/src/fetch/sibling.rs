@@ -63,7 +63,7 @@ pub(crate) fn needs_search(
 ) -> bool {
     match reply {
         Ok(reply) if !reply.response.status().is_server_error() => false,
-        // An owner that lacks purges bypasses all caches.
+        // Search if the owner has bypassed all caches, as it does when it lacks purges.
         Ok(reply) if reply.upstream.is_peer() => {
             *context.client.owner_outcome.lock() == Some(Outcome::Forwarded(Fwd::Bypass))
         }
@@ -106,7 +106,8 @@ pub(crate) async fn search(core: &Arc<Core>, site: &Arc<Site>, key: &CacheKey, h
     let run = async || {
         let has_conflict = &AtomicBool::new(false);
         let is_found = ask_in_order(core, site, key, has_failed, has_conflict).await;
-        // Edges change a site at different moments, and requests keep their version.
+        // Search again with the next version of the site: edges change a site at different moments,
+        // and a request keeps its version.
         if has_failed
             && !is_found
             && (has_conflict.load(Relaxed) || site.retired.get().is_some())

@@ -66,7 +66,7 @@ pub(super) fn order_upstreams<'a>(
     if is_direct || !site.may_use_edges() {
         return origins;
     }
-    // One shield without a backlog is chosen for any key.
+    // Skip building the key if there is one shield and no backlog: every key then selects it.
     let needs_key = shields.all().len() > 1 || !core.edge.peers.backlogs.is_empty();
     let key = if needs_key { client.build_key(site) } else { None };
     let mut shields = rank_shields(&core.edge, shields, key.as_ref().map_or("", CacheKey::as_str));
@@ -91,7 +91,7 @@ pub(super) fn select_fallback_origin<'a>(
     status: StatusCode,
 ) -> Option<&'a Arc<Upstream>> {
     let fallback = site.find_fallback_origin(client.plan.rules()).filter(|_| is_read(client))?;
-    // A file server ignores `Upgrade`, and sends a file.
+    // Also fall back if a file server has ignored `Upgrade` and sent a file.
     let is_ignored =
         matches!(purpose, Purpose::Upgrade(_)) && status.is_success() && !fallback.has_only_files();
     let is_untried =

@@ -131,7 +131,7 @@ impl CacheOptions {
             ttls = named;
         }
         match ttls.iter().find(|(range, _)| range.contains(&status.as_u16())) {
-            // A rule's TTL of zero may be all that protects a personal page.
+            // Do not override a rule's TTL of zero, which may be all that protects a personal page.
             Some((_, Some(ttl))) if overrides.lifetime != Some(Duration::ZERO) => {
                 overrides.lifetime = Some(*ttl)
             }

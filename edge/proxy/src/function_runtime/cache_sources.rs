@@ -71,7 +71,7 @@ impl CacheSources {
     pub(crate) fn add_varied(&self, name: &HeaderName, request: &HeaderMap) {
         let header = (name.clone(), request.get(name).cloned());
         let mut state = self.state.lock();
-        // Entries are stored decoded.
+        // Ignore `Accept-Encoding`, because entries are stored decoded.
         if *name != ACCEPT_ENCODING && !state.varied.contains(&header) {
             state.varied.push(header);
         }

@@ -58,7 +58,7 @@ pub(crate) async fn export_copy(
     variants.retain(|stored| {
         may_move(stored) && (request.accepts_hot_copy || !stored.head().is_hot_copy)
     });
-    // An edge that has just started may lack the notice.
+    // Apply the notices here, because a sibling that has just started may lack them.
     variants.retain(|stored| !edge.store.tombstones.has_notice(stored.key(), stored.head()));
 
     // A slice has too few headers to be judged, so it travels with those of its file.

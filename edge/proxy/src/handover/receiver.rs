@@ -115,7 +115,7 @@ async fn accept_key(core: &Arc<Core>, sibling: &Sibling, entry: OfferedKey) -> M
             result = result.max(fetch(&slice).await);
         }
     }
-    // Checked last: this edge's own handover may have passed the key meanwhile.
+    // Check ownership last: this edge's own handover may have passed the key meanwhile.
     let peers = edge.peers.load();
     if peers.siblings.role == Role::Leaving || !(is_leaving || peers.siblings.owns(key.as_str())) {
         return MoveResult::Failed;

@@ -135,7 +135,7 @@ impl<'a> Sender<'a> {
         let message = Message::Status(status);
         let core = Arc::clone(self.core);
         let sibling = sibling.clone();
-        // In a task, because the reply has the tombstones only once.
+        // Run in a task, so that cancelling loses no tombstones: the sibling sends them only once.
         let call = self.core.tasks.spawn(async move {
             let mut reply: StatusReply =
                 call_edge(&core, &sibling.upstream, &message, STATUS_TIMEOUT).await?;
@@ -159,7 +159,8 @@ impl<'a> Sender<'a> {
         let edge = &self.core.edge;
         let is_leaving = self.view.role == Role::Leaving;
         if is_leaving && !reply.as_ref().is_ok_and(|reply| !reply.is_leaving) {
-            // There is no time to wait for it, so the next edge in the order gets its share.
+            // Skip a sibling that fails or leaves too, as time is short. The next edge gets its
+            // share.
             let until = Some(edge.clock.mono() + edge.handover.timeout);
             edge.peers.update(|roster| roster.edit_contact(sibling.name()).leaving_until = until);
             return Ok(false);
@@ -194,7 +195,7 @@ impl<'a> Sender<'a> {
         }
         tombstones::send_to_owners(core, view, siblings).await?;
         offer_cache(core, view, &recipients).await?;
-        // Again, because the children of a shield keep sending their requests here.
+        // Send the tombstones again: the children of a shield keep sending their requests here.
         tombstones::send_to_owners(core, view, siblings).await?;
         let mut result = Ok(());
         for recipient in &recipients {

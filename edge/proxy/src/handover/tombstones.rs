@@ -232,7 +232,8 @@ pub(crate) async fn apply(core: &Core, list: Vec<SentTombstone>, is_for_owner: b
         let recorded =
             if is_for_owner { name.clone() } else { Announcer::Sibling.name_notice(&name) };
         edge.store.tombstones.record(&recorded, tombstone);
-        // The owner has applied the invalidation already, and may have the next response by now.
+        // Invalidate the URL unless this edge owns it: the owner has done so already, and may have
+        // the next response by now.
         let url = name.resource();
         if !is_for_owner
             && name == name_url(&url)

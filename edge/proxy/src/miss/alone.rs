@@ -77,7 +77,8 @@ impl Miss<'_> {
             match self.wait_or_replace(context.core.mono(), sending).await {
                 Ok(reply) => reply,
                 Err(stale) => {
-                    // The request ends with its client, so another has to find out what the origin sends.
+                    // Start a refresh, because this request to the origin ends when its client is
+                    // served.
                     forward.find_own_stale().inspect(|stale| start_refresh(context, key, stale));
                     return *stale;
                 }
@@ -89,7 +90,7 @@ impl Miss<'_> {
             Ok(received) => self.examine_response(received),
             Err(error) => Some(Failure::from_error(error)),
         };
-        // Also without `has_fallback`, which does not count a last-resort copy.
+        // Try to recover even without `has_fallback`, which does not count a last-resort copy.
         if let Some(failure) = failure
             && let Some(stale) =
                 Box::pin(self.recover(failure, needs_search(context, &reply))).await
@@ -128,7 +129,7 @@ impl Miss<'_> {
         let Self { context, key, forward, .. } = self;
         let core = &context.core;
         let status = reply.response.status();
-        // Later requests with credentials may share a fetch after all.
+        // If the response is cacheable, let later requests with credentials share a fetch.
         if context.client.method == Method::GET
             && !core.is_rehearsal()
             && self.must_pass_unchanged()

@@ -44,7 +44,7 @@ impl Miss<'_> {
     pub(crate) fn build_renewal(&self) -> Option<RequestContext> {
         let Self { context, key, forward, .. } = self;
         let expired = forward.validate.as_ref().or(forward.stale.as_ref())?;
-        // Otherwise the origin has sent something else since, and a guest check has to compare it.
+        // Renew only the latest response. A different one from the origin needs a new guest check.
         let is_current = !expired.is_withdrawn() && expired.head().is_latest();
         // A reload lets a user find out that the origin now sends it something else.
         let is_reload = || context.fallback_client().refuses_cache;

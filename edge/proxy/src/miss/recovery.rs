@@ -47,7 +47,7 @@ impl Miss<'_> {
             let found = find_fallback(context, key, forward, failure.cause)?;
             slices::search_slices(context, found.stored()).await;
         }
-        // After all waits, because a purge or withdrawal may have come meanwhile.
+        // Select the copy after all waits, because a purge or withdrawal may have come meanwhile.
         let fallback = self.find_complete_fallback(failure.cause)?;
         if can_satisfy(&context.view(), fallback.stored()) {
             return Some(self.serve_fallback(&fallback, failure));
@@ -146,7 +146,7 @@ impl Miss<'_> {
             if let Ok(done) = timeout(HANG_POLL_INTERVAL, waiting.as_mut()).await {
                 return Some(done);
             }
-            // One interval later than the call itself is reported as slow.
+            // Allow one extra interval, so that the call itself is reported as slow first.
             let now = context.core.mono();
             let waited = now.saturating_duration_since(since + HANG_POLL_INTERVAL);
             if let Some(limit) = slow_call.take_if(|limit| waited >= *limit)

@@ -49,10 +49,12 @@ impl Miss<'_> {
         };
         let mut response = self.serve_cached(stored, now, &status);
         if !is_stored {
-            // The merged head does not show another edge why the 304 was for one client.
+            // Mark it for other edges: the merged head does not show why the 304 was for one
+            // client.
             shield_headers::mark_personal(&mut response);
         } else if !self.context.site.is_unconfirmed(stored) {
-            // Otherwise the 304 came from a shield that could not confirm it either.
+            // Report only a confirmed response: the 304 may be from a shield that could not confirm
+            // it.
             self.report_source(fetched, stored.head(), stored.mark().tags(), &mut response);
         }
         Some(self.add_personal_headers(fetched, self.finish_response(response)))
@@ -218,7 +220,7 @@ impl Miss<'_> {
     fn may_share<F>(&self, fetched: Fetched<'_>, head: &StoredHead<F>, tags: &Tags) -> bool {
         let Fetched { flight, provenance } = fetched;
         let headers = &self.context.client.headers;
-        // The head of a 304 for the leader alone has no `Vary`.
+        // Skip the variant check for a private 304: it is for the leader alone, and has no `Vary`.
         let is_private = provenance.private_reason().is_some();
         if !is_private && !provenance.can_serve(&head.vary, headers, &self.forward) {
             return false;
@@ -328,7 +330,8 @@ impl Miss<'_> {
         let serve = |status: &CacheStatus<'_>| {
             let mut response = self.serve_cached(stored, now, status);
             shield_headers::mark_fallback(&mut response);
-            // A child would keep another encoding as this client's own variant, after the outage too.
+            // Keep a child from caching another encoding as this client's variant beyond the
+            // outage.
             if !stored.head().vary.matches(&client.headers) {
                 shield_headers::mark_substitute(&mut response);
             }

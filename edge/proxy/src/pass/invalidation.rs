@@ -61,14 +61,14 @@ impl Invalidation<'_> {
         let at = edge.clock.mono();
         let record = |name: CacheKey, was_cached| {
             edge.store.tombstones.record(&name, Tombstone { at, spared: None, was_cached });
-            // Even without `was_cached`, which misses the other keys of a URL.
+            // Announce it even without `was_cached`, which misses the other keys of a URL.
             edge.announce_tombstone(&name);
         };
         for group in parse_groups(self.headers, &CACHE_GROUP_INVALIDATION) {
             record(name_group(&own.resource(), &group), true);
         }
         for key in &self.keys {
-            // A child's message has the scheme `http` for both.
+            // Check the HTTPS key too, because a child's message has the scheme `http` for both.
             let with_tls = key.as_str().replacen(" http ", " https ", 1);
             let was_cached = [key.as_str(), &with_tls].iter().any(|key| {
                 edge.store.was_cached(key)

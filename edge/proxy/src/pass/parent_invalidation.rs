@@ -84,7 +84,8 @@ async fn invalidate_tier(
     let (first, successors): (Vec<_>, Vec<_>) = remaining.partition(|parent| may_own(&parent.name));
     let confirmed = join_all(first.into_iter().map(|parent| deliver(core, parent, change))).await;
     if confirmed.contains(&Delivery::Failed) {
-        // One of them takes over, and may have a copy.
+        // Notify the successors too: one of them takes over from the failed edge, and may have a
+        // copy.
         join_all(successors.into_iter().map(|parent| deliver(core, parent, change))).await;
     }
 }
@@ -175,7 +176,8 @@ async fn deliver_backlog(core: Arc<Core>, name: String) {
 fn is_known(edge: &Edge, name: &str) -> bool {
     let mut names = BTreeSet::new();
     for tier in [Discovered::Shield, Discovered::Peer] {
-        // In this order, an edge that returns at this moment is in one of the lists.
+        // List departed edges first, so that one that returns at this moment is in one of the
+        // lists.
         names.extend(edge.peers.list_departed(tier));
         names.extend(list_tier(edge, tier).iter().map(|parent| parent.name.clone()));
     }
@@ -192,7 +194,8 @@ async fn deliver_late(
         return Delivery::Failed;
     }
     if !parent.is_peer() {
-        // An owner may have fetched the old response from this shield meanwhile.
+        // Invalidate at the owners again: one may have fetched the old response from this shield
+        // meanwhile.
         invalidate_tier(core, Discovered::Peer, &pending.change, Some(&parent.name)).await;
     }
     core.edge.peers.backlogs.confirm(&parent.name, pending);
@@ -216,7 +219,7 @@ async fn send_change(core: &Core, parent: &Arc<Upstream>, change: &Change) -> Op
     );
     lines.extend(change.groups.iter().map(|groups| (CACHE_GROUP_INVALIDATION, groups.clone())));
     let request = OriginRequest { method: Method::OPTIONS, ..OriginRequest::get("*", lines) };
-    // Past the breaker: a parent that is about to recover must not keep the old response.
+    // Bypass the breaker: a parent that is about to recover must not keep the old response.
     let call = parent.guard.admit_unreported(parent.guard.call_key((), "*"));
     let response = send_subrequest(parent, call, request, RETRY_TIMEOUT, core.index, &core.tasks)
         .await

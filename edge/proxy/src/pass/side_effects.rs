@@ -160,7 +160,8 @@ async fn invalidate(
     let headers = change.headers.clone();
     let keys = change.keys;
     let task = core.tasks.spawn(async move {
-        // First, or another request could fetch the old response from there meanwhile.
+        // Invalidate at the parents first, or another request could fetch the old response from
+        // them.
         at_parents.await;
         let change = Invalidation { keys, headers: &headers };
         let stamp = change.apply(&edge, &site.name, spared.as_ref());
@@ -177,10 +178,12 @@ fn has_only_keyed_input(core: &Core, site: &Site, client: &ClientRequest) -> boo
     let is_keyed =
         host == client.find_shared_host(site, core.edge.usual_host.as_deref()).as_deref();
     let is_allowed = if client.method == Method::HEAD {
-        // It has the `X-Forwarded-Host` of a GET, but with `default_host` another `Host`.
+        // A HEAD is sent with the `X-Forwarded-Host` of a GET, but with another `Host` if the site
+        // has `default_host`.
         site.default_host.is_none()
     } else {
-        // Only with `store_post`: a site without a name is visited at the edge's own address.
+        // For `store_post`, accept the edge's own address, at which a site without hosts is
+        // visited.
         site.config.hosts.is_empty()
             && !site.preserve_host
             && host.is_some_and(|host| core.edge.is_configured_host(site, host))
@@ -253,7 +256,7 @@ fn list_changes<'a>(
             keys.push(key);
         }
     }
-    // A function may have cached this path under another query.
+    // Invalidate the whole path, because a function may have cached it under another query.
     if context.site.function.is_some() {
         keys.extend(keys.clone().iter().map(|key| widen_to_path(key.as_str()).as_str().into()));
     }

@@ -79,7 +79,7 @@ pub(crate) async fn serve(
         if let Some(response) = miss.wait_and_respond(&flight, None).await {
             return RangeOutcome::done(response);
         }
-        // Another shared fetch would lack the client's conditions again.
+        // Forward the request alone: another shared fetch would lack the client's conditions again.
         if miss.is_leader && has_range_condition(&context.client.method, &context.client.headers) {
             break;
         }

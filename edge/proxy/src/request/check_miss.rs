@@ -52,7 +52,8 @@ fn reject_unforwardable(
     request: &Request<ClientBody>,
     is_from_edge: bool,
 ) -> Option<Response<Body>> {
-    // A shield gets its own client's request back from the URL's owner. The tiers limit that.
+    // Skip the check for other edges: a shield gets its own client's request back from the URL's
+    // owner. The tiers keep that from looping.
     if !is_from_edge && edge.cdn_loop.detects_loop(request.headers()) {
         let detail = "request loop detected: the address of an origin points back to this edge";
         let error = "proxy_loop_detected";

@@ -65,7 +65,7 @@ pub(super) fn handle_request(
         Route::AfterPurges(site, purges) => (site, Some(purges)),
         Route::Rejected(response) => return Handled::Response(ResponseFuture::ready(*response)),
     };
-    // A response to another edge has to be signed.
+    // Do not serialize a hit for another edge yet, because its response has to be signed.
     let hit_format = if state.is_from_edge() { HitFormat::Response } else { hit_format };
     let progress = &mut None;
     let edits = &mut ResponseEdits::default();

@@ -148,7 +148,7 @@ impl ClientHandler {
             scheme: state.scheme(request.headers()),
             tls: state.peer.connection.tls().map(|tls| tls.version),
         };
-        // The fetch of another edge may be a seed.
+        // Count visited hosts only for clients: the fetch of another edge may be a seed.
         if let Some(sample) = targets.sample.as_ref().filter(|sample| sample.weight > 0)
             && request.method() == Method::GET
             && !request.headers().contains_key(hop_request::SITE)

@@ -122,7 +122,7 @@ pub(super) fn look_up_after_disk(
     let key = key.as_str();
     let now = core.now();
     let lookup = match (store.lookup(key, request.headers(), now), &found) {
-        // Memory need not have kept what the disk has returned.
+        // Select among the variants from disk, which memory may not have kept.
         (Lookup::UriMiss, Some(found)) => store.select(key, found, request.headers(), now),
         (lookup, _) => lookup,
     };
@@ -224,7 +224,8 @@ fn follow_decision(
         Decision::Forward(forward) if forward.store && is_get => {
             FetchPlan::Shared(key.into(), forward)
         }
-        // Such as a HEAD: it cannot fill the cache, but a stale response may replace its failure.
+        // A request such as a HEAD cannot fill the cache, but a stale response may replace its
+        // failure.
         Decision::Forward(forward)
             if forward.reason != Fwd::Method && !site.rules.bypasses(state.plan.rules()) =>
         {

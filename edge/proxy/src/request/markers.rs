@@ -111,7 +111,7 @@ pub(super) fn serve_rehearsal_link<B>(
     *response.status_mut() = StatusCode::SEE_OTHER;
     let headers = response.headers_mut();
     let cookie = format!("{MARK}={marker}; Max-Age={seconds}; Path=/; HttpOnly; SameSite=Lax");
-    // A second slash would name another host.
+    // Keep only one leading slash, because a second would name another host.
     let location = format!("/{}", target.trim_start_matches(['/', '\\']));
     for (name, value) in [(header::SET_COOKIE, cookie), (header::LOCATION, location)] {
         headers.extend(HeaderValue::try_from(value).ok().map(|value| (name, value)));

@@ -72,7 +72,8 @@ pub(super) fn prepare_request(session: &mut Session<'_, '_>) -> Step {
         state.facts.plan.match_rules(site, &input);
         needs_check |= !access_rules::is_unaffected(site, &state.plan, &destination, headers);
     }
-    // Another edge has checked its client, and a purge has its own authorization.
+    // Skip the access check for another edge, which has checked its client, and for a purge, which
+    // has its own authorization.
     if !needs_check || state.is_from_edge() || purge_method::is_purge(edge, site, request) {
         return Step::Next(Phase::RunFunction);
     }

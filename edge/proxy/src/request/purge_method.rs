@@ -258,7 +258,7 @@ fn list_url_hosts(
 ) -> Vec<String> {
     let names: Vec<_> = named.iter().filter_map(|name| host::without_port(name)).collect();
     let is_listed = |name: &&str| site.config.hosts.iter().any(|host| host.as_str() == *name);
-    // Such a name may belong to a site that is missing until a restore.
+    // Keep unlisted names, which may belong to a site that is missing until a restore.
     let unlisted = names.iter().filter(|name| !is_listed(name) && !is_address(name));
     let mut hosts: Vec<String> = unlisted.map(|name| (*name).to_owned()).collect();
     if !site.preserve_host {

@@ -58,7 +58,7 @@ pub(super) fn validate_request(
 /// Serves an ACME challenge of the control plane. The CA may request it from any edge over plain
 /// HTTP, whatever the site requires of clients; other paths and tokens go to the origin.
 fn serve_acme_challenge(edge: &Edge, request: &Request<ClientBody>) -> Option<Response<Body>> {
-    // Every request comes here, so the others are spared the call.
+    // Test the prefix first, so that all other requests are spared the lookup.
     let path = Some(request.uri().path()).filter(|path| path.starts_with(CHALLENGE_PATH))?;
     let proof = edge.secrets.challenge_response(path)?;
     if *request.method() != Method::GET {

@@ -48,7 +48,7 @@ impl Session<'_, '_> {
     /// Lets the request be counted even if it gets no response. A child edge counts its own clients.
     pub(super) fn mark_waiting(&mut self) {
         let counters = self.core.meters.site.select(&self.site.counters);
-        // Not from the state, whose facts may have moved into a fetch.
+        // Read `child` from the edits, because the state's facts may have moved into a fetch.
         let counters = counters.filter(|_| self.edits.child.is_none());
         self.state.waits_at = counters.and_then(|cores| cores.get(self.core.index)).cloned();
     }

@@ -23,7 +23,7 @@ pub(super) fn apply_site_alias<B>(
     request: &mut Request<B>,
     state: &RequestState<'_>,
 ) {
-    // A proxy or another edge names the address that its own client has used.
+    // Leave the host of a proxy or another edge unchanged: it is the one that its client has used.
     if edge.site_aliases.is_empty() || state.peer.trusted {
         return;
     }
@@ -36,7 +36,7 @@ pub(super) fn apply_site_alias<B>(
     }
     let own_url = format!("http://{own}");
     replace_authority(request, alias);
-    // Applications compare these with `Host`. Any other site stays foreign.
+    // Rewrite these too if they name this site, because applications compare them with `Host`.
     for name in [ORIGIN, REFERER] {
         let url =
             request.headers().get(&name).and_then(|value| str::from_utf8(value.as_bytes()).ok());

@@ -50,7 +50,8 @@ pub(crate) fn select_cached<'a>(
     let Recipient::Edge(_) = recipient else {
         return select_for_client(core, site, request, stored);
     };
-    // The other edge compresses the body itself, after its own edits or for its own deltas.
+    // Prefer the original body if the other edge compresses it itself, after its own edits or for
+    // its own deltas.
     let is_edited = has_edited_coding_headers(stored.head()) && stored.encodings().is_some();
     if is_edited || stored.is_dictionary() {
         if let Some(Representation { head, allows_ranges, .. }) =

@@ -66,7 +66,7 @@ pub(crate) fn add_for_cached<B>(
         find_cursor(core, stored.mark().stamp())
     };
     mark_shared(cursor, stored.head(), &stored.surrogate(), response);
-    // The child would replace a cached error with its own copy, like any other.
+    // Report a withdrawal with a cached error too, or the child would replace it with its own copy.
     if response.status().is_server_error() {
         report_withdrawal(core, &[key.into()], request, response);
     }

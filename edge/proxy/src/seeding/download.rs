@@ -41,7 +41,7 @@ pub async fn download_page(core: &Arc<Core>, url: String) -> Option<Bytes> {
     if is_guarded(&site, &target, &headers) || is_guarded(&site, &seed.to_uri()?, &headers) {
         return None;
     }
-    // A seed has the loopback address, which the origin may trust.
+    // Fetch as a stranger: a seed has the loopback address, which the origin may trust.
     let mut client = seed.to_stranger(seed.plan.clone(), seed.headers.clone(), core.mono());
     client.facts.bypasses_shield = true;
     let context = fetcher.build_context(&Arc::new(client));

@@ -76,7 +76,7 @@ pub(super) async fn seed_outage_copy(
     let (head, body) = reply.response.into_parts();
     let response = ResponseView { status: head.status, headers: &head.headers };
 
-    // Otherwise the new record would replace the other variants on the disk.
+    // Read the other variants from the disk first, or the new record would replace them.
     read_variants(core, site, client.plan.rules(), key).await;
     let verdict = stranger.site_request().judge(Source::Get, &response, &times);
     let accepted = check_response(&response, url);
@@ -183,7 +183,8 @@ impl NewCopy<'_> {
         if let Some(disk) = &edge.disk {
             disk.wait_for_writer(|| disk.has_short_queue()).await;
         }
-        // It arrives now: the tombstones of guests' private responses until here must not cover it.
+        // Date the copy now, so that earlier tombstones of guests' private responses do not cover
+        // it.
         let times = ExchangeTimes { received: core.now(), ..self.times };
         let verdict = stranger.site_request().judge(Source::OutageCopy(limit), response, &times);
         let mut head = verdict.new.map_err(explain_refusal)?.finish(|| response.headers.clone());
@@ -213,7 +214,7 @@ impl NewCopy<'_> {
         }
         let may_use_disk = site.may_use_disk() && copy.head().may_go_to_disk();
         match core.edge.disk.as_ref().filter(|_| may_use_disk) {
-            // In this order, since the write may end in between.
+            // Check the queue before the disk, since the write may end in between.
             Some(disk) if disk.is_writing(key) || disk.may_contain(key) => Ok(()),
             Some(_) => Err(permanent_failure(
                 "the disk does not take it: see disk.keep_free and disk.write_rate",

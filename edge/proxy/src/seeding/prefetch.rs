@@ -169,7 +169,7 @@ impl<'a> Prefetcher<'a> {
         let path = target.path().as_bytes();
         let query = target.query().unwrap_or_default().as_bytes();
         let is_html = traffic.targets.queries.is_html(&site.name, [host, path, query]);
-        // All visits may have had a click id.
+        // Fall back to the note on the path, because all visits may have had a click id.
         let of_path = || traffic.top_lists.find_note(&site.name, [host, path])?.is_html;
         if is_html.or_else(of_path) != Some(true) {
             return false;
@@ -204,7 +204,8 @@ impl<'a> Prefetcher<'a> {
                 Err(failure) => return Err(failure),
             }
         }
-        // Such as other languages, which only their clients can request.
+        // Supersede the remaining variants, such as other languages, which only their clients can
+        // request.
         if let Some(time) = self.refresh_before {
             self.core.edge.store.supersede_older(&stored.key().into(), time, self.core.now());
         }

@@ -38,7 +38,7 @@ async fn seed_url(core: &Arc<Core>, task: &SeedTask) -> Result<Prefetched, SeedO
     if !seeded.has_ttl {
         return seeded.copy;
     }
-    // A file that is too large for a copy still survives as a stale response.
+    // Ignore that a file is too large for an outage copy: it still survives as a stale response.
     let result = cache_response(&cached, with_own, task.url.sha256).await;
     if seeded.is_too_large { result } else { seeded.copy }
 }
@@ -66,7 +66,7 @@ async fn cache_response(
     if first.is_fetched || first.sha256 == expected {
         return first.check_hash(Some(expected));
     }
-    // The slices of an older version may have the validators of the current one.
+    // Remove the cached slices first: those of an older version may have the current validators.
     let (_, key) = fetcher.prepare_request(&headers)?;
     for old in core.edge.store.variants(key.as_str()) {
         core.edge.store.remove_partial(&key, &old);

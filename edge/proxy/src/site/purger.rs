@@ -338,7 +338,7 @@ impl Purger {
         strength: PurgeStrength,
         reach: PurgeReach,
     ) -> u64 {
-        // First, so that a fetch whose stamp covers the purge also sees its time.
+        // Record the time first, so that a fetch whose stamp covers the purge also sees it.
         self.last_purge.lock().0 = Some(sys::now());
         let epoch = self.epochs.apply_with_reach(selectors, strength, reach);
         self.changed.notify_one();
@@ -409,7 +409,8 @@ impl Purger {
         selector: &WireSelector,
     ) -> Option<KeySelector> {
         let translated = match site {
-            // Not by its host, which leads to another site at an edge that has rejected this one.
+            // Find the site by name: at an edge that has rejected it, its host leads to another
+            // site.
             Some(name) => translate_with(sites, selector, |_| sites.by_name(name)),
             None => translate_selector(sites, selector),
         };

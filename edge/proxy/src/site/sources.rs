@@ -117,7 +117,8 @@ impl SiteRequest<'_> {
         let Self { site, matched, headers: request, identity, .. } = *self;
         let rules = self.apply_rules(response);
         let mut headers = response.headers.clone();
-        // A function that sees a cookie may cache the response without it.
+        // Ignore `Set-Cookie` unless a rule edits it: a function that sees it may cache the
+        // response without it.
         if rules.edits.changes.iter().all(|(name, _)| *name != SET_COOKIE) {
             headers.remove(SET_COOKIE);
         }

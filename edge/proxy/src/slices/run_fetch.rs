@@ -208,7 +208,8 @@ fn may_continue(
     }
     match &part.head {
         Ok(head) => is_same(&head.validators, &head.vary),
-        // These are precautions. With `private`, the origin itself contradicts the cached head.
+        // Continue despite these reasons, which are only precautions. With `private`, the origin
+        // itself contradicts the cached head.
         Err(
             NotStored::Authorization
             | NotStored::Cookie

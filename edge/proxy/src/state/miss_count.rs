@@ -30,7 +30,8 @@ pub(super) fn count_miss(
 ) -> Option<Cause> {
     let counters = core.counters(site)?;
     let mut miss = choose_cause(site, client, reason, status);
-    // Advice for the rules of a replaced site may have been applied already.
+    // Drop the details for a replaced site: the advice that they lead to may have been applied
+    // already.
     if site.retired.get().is_some() {
         match miss.cause {
             Cause::NotStored => miss.detail = "site-changed".into(),

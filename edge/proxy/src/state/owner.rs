@@ -93,7 +93,8 @@ pub(crate) fn record_report(core: &Core, client: &ClientRequest, headers: &Heade
     core.meters.edge.increment(if outcome.is_hit() { &counters.hits } else { &counters.misses });
     *client.owner_outcome.lock() = Some(outcome);
     let (name, detail) = cause.split_once(' ').unwrap_or((cause, ""));
-    // This edge may know more than `First`: it also sees the other queries of a path.
+    // Ignore the cause `First`: this edge may know more, as it also sees the other queries of a
+    // path.
     let cause = Cause::ALL.into_iter().find(|cause| cause.name() == name && *cause != Cause::First);
     *client.miss.lock() = cause.map(|cause| MissDetail::new(cause, detail.to_owned()));
 }
@@ -112,7 +113,7 @@ pub(crate) fn report_withdrawal<B>(
     };
     let find_age = |key: &CacheKey| match store.tombstones.find_latest(key.as_str()) {
         Some(at) => Some(core.mono().saturating_duration_since(at)),
-        // The variant of one client has no tombstone.
+        // Look for a withdrawn variant, because that of a single client has no tombstone.
         None => store.variants(key.as_str()).iter().any(is_withdrawn).then_some(Duration::ZERO),
     };
     let Some(age) = keys.iter().filter_map(find_age).min() else { return };

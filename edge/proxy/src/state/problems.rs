@@ -212,7 +212,8 @@ fn check_upstreams(
         let has_changed = window.sample_increase(changes.sum(), now) > 0;
         history.breakers.insert(name.clone(), window);
         let has_failed = has_changed && breaker.last_reason.is_some(); // none after an operator set `auto`
-        // Only a request would end a half-open breaker or a hang.
+        // Consult the connection check too, since only a request would end a half-open breaker or a
+        // hang.
         let failures = &guard.counters.last_failure;
         let has_returned = upstream.check.has_returned(failures, now);
         if breaker.forced == ForcedState::Open {

@@ -82,7 +82,7 @@ impl Refusals {
         let url = place.hash_url();
         let folders = [place.hash_folder(None), place.hash_folder(Some(client))];
         folders.into_iter().flatten().chain([url]).for_each(|hash| self.places.add(hash));
-        // The page may have been closed since the stranger got it.
+        // Forget that a stranger got the page: it may have been closed since.
         let mut results = self.results.lock();
         if results.get(&url).is_some_and(|result| result.public.is_some()) {
             results.remove(&url);
@@ -142,7 +142,7 @@ fn insert_result(
 ) {
     if results.len() >= MAX_RESULTS {
         results.retain(|_, result| now < result.until);
-        // Otherwise each further result would search the table again.
+        // Clear a table that stays over half full, or further results would keep scanning it.
         if results.len() >= MAX_RESULTS / 2 {
             results.clear();
         }

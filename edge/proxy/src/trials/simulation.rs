@@ -247,7 +247,8 @@ impl Simulation {
             Decision::Unsatisfiable => (None, false),
         };
         let built = build_head(&self.site, effective, response, request.at);
-        // An expired copy is renewed by the guest's request alone.
+        // Only a new copy needs a guest check: an expired one is renewed by the guest's request
+        // alone.
         let needs_check = built.as_ref().is_some_and(|(head, is_for_guest)| {
             *is_for_guest && found.is_none() && (head.has_ttl() || head.kind.is_site_code())
         });
@@ -285,7 +286,8 @@ impl Simulation {
             && response.is_private()
             && let Some(expired) = found
         {
-            // The response was private for cookies that the origin would not receive.
+            // Renew the old entry: the response was private only for cookies that the origin would
+            // not receive.
             let mut entry = Arc::unwrap_or_clone(expired.0);
             entry.head.arrived = request.at.mono;
             self.insert(hash, entry, headers);

@@ -91,7 +91,7 @@ fn list_rule_keys(old: &[RuleDigest], new: &[RuleDigest]) -> Vec<String> {
     let mut removed = list_missing_rules(old, new);
     let mut keys = Vec::new();
     for rule in list_missing_rules(new, old) {
-        // Not by name, which may be a position.
+        // Pair the rules by conditions or keys, because a name may be only a position.
         let is_edited =
             |old: &&RuleDigest| old.conditions == rule.conditions || old.keys == rule.keys;
         let before = removed.iter().position(is_edited).map(|index| removed.remove(index));
@@ -119,7 +119,8 @@ fn describe_rule(rule: &RuleDigest, before: Option<&RuleDigest>) -> Vec<String> 
         }
         None => rule.keys.keys().map(String::as_str).collect(),
     };
-    // Otherwise the rule was not renamed, but has entered or left the cache key.
+    // List `name` only if both versions have it. Otherwise the rule was not renamed, but has
+    // entered or left the cache key.
     if !before.is_some_and(|old| old.keys.contains_key("name") && rule.keys.contains_key("name")) {
         keys.retain(|key| *key != "name");
     }

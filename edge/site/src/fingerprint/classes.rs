@@ -530,7 +530,8 @@ fn hash_upstream(upstream: &Upstream, is_of_site: bool) -> u64 {
     } = upstream;
     let mut out = Encoder::default();
     out.add("base_path", url.iter().map(|url| &url.base_path).filter(|path| !path.is_empty()));
-    // An `[[origin]]` may repeat its address there.
+    // Ignore an IP address in the `authority` of an `[[origin]]`, which may just repeat its
+    // address.
     let hosts = authority.iter().map(Address::as_str);
     out.add("authority", hosts.filter(|host| is_of_site || !is_address(host)));
     out.add(

@@ -28,7 +28,7 @@ pub(crate) fn answers_by_itself(rule: &SiteRule) -> bool {
     if rule.redirect.as_ref().is_none_or(|redirect| redirect.to.is_empty()) {
         return rule.respond.as_ref().is_some_and(|respond| respond.effective_status().is_some());
     }
-    // Without the conditions, which are slow to compile.
+    // Compile the rule without its conditions, which are slow to compile.
     let rest = SiteRule {
         response_set: Vec::new(),
         when: Default::default(),
@@ -41,14 +41,16 @@ pub(crate) fn answers_by_itself(rule: &SiteRule) -> bool {
 pub(super) fn assign_labels(rules: &mut [CompiledRule], configs: &[SiteRule]) {
     let mut counts = HashMap::<u64, u64>::new();
     for (rule, config) in rules.iter_mut().zip(configs) {
-        // The keys of the Cache API have the rules that have admitted the client.
+        // Label access rules too: the keys of the Cache API name the rules that have admitted the
+        // client.
         let is_guard = rule.is_access_rule;
         if parse_position(&rule.name).is_none() || !rule.in_key && !is_guard {
             continue;
         }
         let when = &config.when;
         let group = if rule.in_key && !answers_by_itself(config) {
-            // Other conditions may have secrets, and `Cache-Status` can show the key.
+            // Hash only the paths: other conditions may have secrets, and `Cache-Status` can show
+            // the key.
             json!([when.path, when.path_regex, when.ignore_case])
         } else {
             // No purge follows a change of such a rule, so another must not take over its label.

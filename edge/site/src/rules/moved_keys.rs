@@ -14,7 +14,7 @@ use crate::visitor::Visitor;
 /// The values with this prefix among the parts that follow the scheme of `key`.
 fn list_parts<'k>(key: &'k str, prefix: &'k str) -> impl Iterator<Item = &'k str> {
     let parts = key.split(' ').nth(1).unwrap_or_default().split(';');
-    // Those of a proxy or a function come last, and may have any text.
+    // Stop at the parts from a proxy or a function, which come last and may have any text.
     let own =
         parts.take_while(|part| !part.starts_with("prefix=") && !part.starts_with("function="));
     own.filter_map(move |part| part.strip_prefix(prefix))

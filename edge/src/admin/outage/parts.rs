@@ -91,7 +91,7 @@ pub(super) async fn judge_parts(
         }
         verdict = blame_tracking(verdict, &key);
         let mut query = format_parameter_names(&target.query);
-        // A seed needs the values of the parameters, unless the site drops them all.
+        // Omit the parameters if the site drops them all. Otherwise a seed would need their values.
         if verdict.fix == Some(Fix::Seed) && !key.contains('?') {
             query.clear();
         }

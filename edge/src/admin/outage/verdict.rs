@@ -144,7 +144,7 @@ fn judge_outage_copy(
 ) -> Option<(Verdict, CacheObject)> {
     let ResolvedUrl { site, matched, key, variants, .. } = resolved;
     let copy = edge.store.usable_view(key, split_outage_copy(variants).1?, now)?;
-    // A request without `Accept-Encoding` stands for a browser's.
+    // Check the encoding only with `Accept-Encoding`: a request without it stands for a browser's.
     if probe.headers.contains_key(header::ACCEPT_ENCODING)
         && !can_decode(&probe.headers, &copy.head().headers.to_map())
     {
@@ -163,7 +163,7 @@ fn complete_verdict(
     mut verdict: Verdict,
     stored: Option<CacheObject>,
 ) -> (Verdict, Option<CacheObject>) {
-    // The variants of visitors with cookies may hide why there is no anonymous one.
+    // Look for the reason why no anonymous variant exists, which those for cookies may hide.
     if verdict.fix.is_some()
         && stored.as_ref().is_some_and(|stored| !stored.head().may_be_last_resort())
     {
@@ -360,7 +360,7 @@ fn judge_response(
     let is_fresh = reason == Reason::Fresh;
     // Neither a request nor a seed replaces a fresh response.
     let mut fix = suggest_fix(resolved, stored);
-    // No rule gives a user a guest's data.
+    // Suggest no fix for a user's data request: no rule gives a user a guest's data.
     fix.take_if(|_| head.kind == ContentKind::Other && !client.is_guest(&site.policy));
     let needs_purge = fix.take_if(|fix| is_fresh && *fix == Fix::Seed).is_some();
     if remaining.is_zero() {
@@ -474,7 +474,7 @@ fn find_not_stored(edge: &Edge, key: &str) -> Option<NotStoredEntry> {
     let is_lasting =
         |entry: &NotStoredEntry| entry.status.is_some_and(|status| !status.is_server_error());
     let last = edge.not_stored.last(&key);
-    // A click id that the origin has not answered would fare like its page.
+    // If the origin gave no lasting response for a URL with a click id, use the reason of its page.
     if let Some((page, _)) = without_query.filter(|_| !last.as_ref().is_some_and(is_lasting)) {
         return find_not_stored(edge, page);
     }
@@ -504,7 +504,7 @@ fn explain_absence(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Verdict {
     let status = not_stored.and_then(|not_stored| not_stored.status);
     let rules = &resolved.site.config.rule;
     let mut matching = resolved.matched.indices().filter_map(|index| rules.get(index));
-    // Such as the rule that is advised for a redirect.
+    // Look for a rule with `ttl` and `last_resort`, like the one that is advised for a redirect.
     let has_ttl = matching.any(|rule| rule.ttl.is_some() && rule.last_resort.is_some());
     let can_be_copy = status.is_some_and(|status| is_last_resort_status(status, has_ttl));
     let is_redirect =
@@ -535,7 +535,7 @@ fn explain_absence(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Verdict {
         }
         Obstacle::NoTtl if !can_be_copy || is_redirect => failure_verdict(Reason::Status, None),
         Obstacle::NoTtl => {
-            // With the rule in place, the missing TTL no longer matters.
+            // If only a seed is missing, the rule is in place, so do not blame the missing TTL.
             let reason = if fix == Some(Fix::Seed) { Reason::NotCached } else { named };
             failure_verdict(removal.unwrap_or(reason), fix)
         }

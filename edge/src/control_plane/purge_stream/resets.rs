@@ -41,7 +41,7 @@ impl SiteResets {
         let known = self.times.remove(key).unwrap_or_default();
         let Some(reset) = value.and_then(parse_reset) else { return };
         self.times.insert(key.to_owned(), reset.at);
-        // A restored backup may have an older one.
+        // Purge only for a newer reset: a restored backup may have an older one.
         if reset.at <= known || is_new {
             return;
         }

@@ -58,7 +58,8 @@ fn describe_ignored(file: &EdgeConfig, site: &SiteConfig, stored: &SiteConfig) -
              or use it again with `meridian site remove {name}`"
         ));
     }
-    // The only part of a first version that a user goes on editing.
+    // Warn only about the function's code, the one part of a first version that a user goes on
+    // editing.
     let code = site.function.as_ref()?.file.as_ref()?;
     let used = stored.function.as_ref().and_then(|function| function.file.as_ref());
     (used != Some(code)).then(|| {

@@ -80,7 +80,8 @@ pub(super) fn find_reload_loss<'c>(
                 .is_some_and(|live| depends_on_cache(edge, live, |origin| is_down(origin, now))),
         };
         let Some(before) = old_sites.get(name).filter(|_| is_outage) else { return false };
-        // Another origin is the way out of an outage, and nobody can confirm a save.
+        // Allow a change of the main origin: it is the way out of an outage, and nobody can confirm
+        // a save.
         before.find_main_origin() == site.find_main_origin()
             && drops_site(compare_sites(before, site, &origins, Depth::Content).into_paths(name))
     });

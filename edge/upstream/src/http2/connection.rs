@@ -90,7 +90,8 @@ impl Http2Connection {
     /// Whether the origin accepts another stream now.
     pub(crate) fn has_free_stream(&self) -> bool {
         let max_streams = *self.0.max_streams.borrow();
-        // An upload can outlast its slot.
+        // Check the connection too, because an upload can keep its stream after its slot is
+        // released.
         self.0.streams.load(Ordering::Relaxed) < max_streams && self.0.client.has_free_stream()
     }
 

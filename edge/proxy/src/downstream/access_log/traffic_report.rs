@@ -64,7 +64,8 @@ pub(super) fn report_request(sample: &TrafficSample, view: &EntryView<'_>, extra
         let handling = classify_request(view, extras);
         add_to_targets(sample, view, extras, handling);
         add_to_top_lists(sample, view);
-        // A plugin's purge seldom has the scheme and port that visitors use.
+        // Ignore local responses: a plugin's purge seldom has the scheme and port that visitors
+        // use.
         if handling != Handling::Local {
             update_path_note(sample, view, extras);
         }
@@ -98,7 +99,8 @@ fn add_to_targets(
     let may_vary = if view.entry.status < 500 {
         cause.is_some()
     } else {
-        // Other errors are the same for every browser, and each would take a row.
+        // Record negotiation for an error only after a `Vary` miss. Other errors are the same for
+        // every browser, and each browser would take a row.
         view.entry.outcome == Outcome::Forwarded(Fwd::VaryMiss).as_str()
     };
     let target = TargetSample {
@@ -107,7 +109,8 @@ fn add_to_targets(
         path: view.text(TextField::Path),
         query: view.text(TextField::Query),
         authority: extras.authority.as_bytes(),
-        // Hits are many, and each combination of names would take a row.
+        // Record cookie names only for misses: hits are many, and each combination would take a
+        // row.
         cookies: if cause.is_some() { extras.cookies.as_bytes() } else { b"" },
         negotiation: if may_vary { extras.negotiation.text.as_bytes() } else { b"" },
         handling,

@@ -33,7 +33,8 @@ impl DataRequest {
             return last;
         }
         let mut response = self.first.map_or(last, |first| *first);
-        // A navigation has the same cache key, and must get the page.
+        // Keep the 404 out of the cache: a navigation has the same cache key, and must get the
+        // page.
         response.headers_mut().insert(VARY, HeaderValue::from_static("*"));
         response
     }

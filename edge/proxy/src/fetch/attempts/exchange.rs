@@ -209,7 +209,8 @@ impl Attempts<'_> {
         upstream.silence.record_response(now);
         if let Some(liveness) = &upstream.guard.liveness {
             liveness.record_response();
-            // Waits for this edge count as silence of the origins behind it.
+            // Record a response for the origins too, since waiting for this edge counts as their
+            // silence.
             let origins = self.site.origins_for(self.client.plan.rules());
             origins.iter().for_each(|origin| origin.silence.record_response(now));
             if let UpstreamBody::Arriving(transfer) = response.body_mut() {

@@ -80,7 +80,8 @@ impl Attempts<'_> {
             FetchError::HttpProtocolError { upstream: parent.name.clone(), reason }
         };
         if !is_from_shield(&head.headers) {
-            // It has ignored the required purges, so its response may be of any age.
+            // Reject the response: its sender has ignored the required purges, so it may be of any
+            // age.
             return Err(reject("it is not a shield of this edge: check the secret and the site"));
         }
         let hop = HopResponse::read(&head.headers).ok_or_else(|| reject(TOO_OLD))?;
@@ -93,7 +94,8 @@ impl Attempts<'_> {
         if hop.is_behind {
             parent.bypasses.record(&site.name, site.version_id(), BypassCause::PurgesBehind, now);
         } else if is_read(client) {
-            // For other methods, the parent does not check its purges.
+            // Only a read shows that the parent has caught up: for other methods, it checks no
+            // purges.
             parent.bypasses.clear(&site.name, BypassCause::PurgesBehind);
         }
         if parent.is_peer() {

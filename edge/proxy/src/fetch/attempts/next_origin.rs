@@ -59,7 +59,7 @@ impl Attempts<'_> {
             let is_fallback = fallback.is_some_and(|fallback| fallback.name == upstream.name);
             self.mark_response(is_fallback, response.headers_mut());
         }
-        // With an override, the origin may have looked for another page.
+        // Withdraw only after a read without an override, which may have selected another page.
         if !is_read(client) || !purpose.is_shared() && client.has_override() {
             return next_rank.is_some();
         }
@@ -88,7 +88,7 @@ impl Attempts<'_> {
         if let Some(next) = later.first().filter(|_| status == StatusCode::NOT_FOUND) {
             self.candidates = later;
             self.order.retain(|other| !other.is_shield);
-            // The origins before this one have just failed.
+            // Try this origin first: the ones before it have just failed.
             self.order.sort_by_key(|other| !Arc::ptr_eq(other, upstream));
             return Some(next.rank);
         }
@@ -112,7 +112,8 @@ impl Attempts<'_> {
         {
             headers.insert(SURROGATE_FILES, tags);
         }
-        // Unlike `private`, no rule and no other header overrides this, at any edge.
+        // Prevent sharing with `Vary: *`. Unlike `private`, no rule or header overrides it at any
+        // edge.
         if candidate.is_some_and(|it| it.path != path && self.must_vary_by_all(&it.path)) {
             headers.insert(VARY, HeaderValue::from_static("*"));
         }
@@ -155,7 +156,7 @@ fn list_varied_credentials(missing: &HeaderMap) -> impl Iterator<Item = HeaderNa
 /// Adds the tags of the 404s, which an origin purges when it gets the file, as for a new release.
 fn add_tags(headers: &mut HeaderMap, tags: &[(HeaderName, HeaderValue)], is_update: bool) {
     for (name, line) in tags {
-        // In an update, a new header would replace the cached tags.
+        // In an update, only extend an existing header: a new one would replace the cached tags.
         let may_add = !is_update || headers.contains_key(name);
         if may_add && !headers.get_all(name).iter().any(|known| known == line) {
             headers.append(name.clone(), line.clone());

@@ -30,7 +30,8 @@ impl<'a> Attempts<'a> {
         let edge = &self.core.edge;
         let site = self.site;
         let client = self.client;
-        // nginx does not compress for a request with `Via`, so origins get it only where RFC 9110 rules.
+        // Send `Via` to origins only with the profile `rfc`: nginx does not compress for a request
+        // with it.
         let sends_via = upstream.is_shield || site.config.profile == Profile::Rfc;
         let forwarded_host = self.find_forwarded_host();
         let sender = ProxyIdentity {
@@ -48,14 +49,15 @@ impl<'a> Attempts<'a> {
         let withheld = upstream.is_shield.then_some(&self.context.withheld);
         let mut request =
             build_request_head(client, withheld, target, body, upstream, &sender, self.purpose)?;
-        // Deltas are made from unencoded bodies.
+        // Request an unencoded body, because deltas are made from those.
         if self.purpose.is_shared()
             && site.rules.find_delta_pattern(client.all_targets()).is_some()
             && !client.is_signed()
         {
             request.headers.set(&header::ACCEPT_ENCODING, &HeaderValue::from_static("identity"));
         }
-        // The cached response may be from the other origin, whose dates say nothing about this one's.
+        // Validate by ETag alone: the cached response may be from the other origin, whose dates say
+        // nothing about this one's.
         if self.purpose.is_shared()
             && site.find_fallback_origin(client.plan.rules()).is_some()
             && request.headers.get("if-none-match").is_some()
@@ -71,7 +73,8 @@ impl<'a> Attempts<'a> {
             let values = client.variable_values();
             site.rules.edit_upstream_headers(client.plan.rules(), &mut request.headers, &values);
         }
-        // Credentials that a rule sets are the site's: the client must not inherit their login.
+        // Pin the connection only for the client's own credentials: it must not inherit the login
+        // of those that a rule sets.
         let own =
             || client.headers.get_all(header::AUTHORIZATION).iter().map(HeaderValue::as_bytes);
         request.pin =
@@ -96,7 +99,7 @@ impl<'a> Attempts<'a> {
         if purpose.is_shared() || may_update {
             return client.find_shared_host(site, core.edge.usual_host.as_deref());
         }
-        // The `Host` of a child that names no host is only this edge's address.
+        // Do not fall back to the `Host` of a child edge, which is only this edge's address.
         let host =
             if client.is_from_edge() { client.public_url.host() } else { client.effective_host() };
         host.map(Cow::Borrowed)

@@ -53,7 +53,8 @@ impl Attempts<'_> {
             };
         }
         let kinds = HeaderKinds::classify(&head.headers);
-        // Only nginx acts on it. Any other client would get an empty response with an internal path.
+        // Reject `X-Accel-Redirect` unless a proxy such as nginx is in front. Any other client
+        // would get an empty response with an internal path.
         if kinds.contains(HeaderKinds::ACCEL_REDIRECT) && !self.is_behind_proxy() {
             return Err(FetchError::InternalRedirect { upstream: upstream.name.clone() });
         }
@@ -64,11 +65,12 @@ impl Attempts<'_> {
         if kinds.contains(HeaderKinds::INTERNAL) {
             remove_internal(&mut head.headers);
         }
-        // An edge of this CDN sends `Age`; other proxies may not.
+        // Distrust the age of a response from another proxy, which may not have sent `Age`.
         if !upstream.is_shield && kinds.contains(HeaderKinds::PROXIED) {
             head.extensions.insert(UncertainAge);
         }
-        // As from the origin server, so that rules can tell a default TTL from an application's.
+        // Set `Server` as the origin server does, so that rules can tell a default TTL from an
+        // application's.
         if upstream.directory.is_some() {
             head.headers.insert(header::SERVER, HeaderValue::from_static("meridian-origin"));
         }

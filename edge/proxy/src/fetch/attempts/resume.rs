@@ -45,7 +45,7 @@ impl UpstreamResponse {
         if !is_watched || client.method != Method::GET {
             return;
         }
-        // Only a shared fetch has lost the headers that could override its method.
+        // Do not repeat a request whose headers may override its method. A shared fetch has none.
         if !purpose.is_shared() && !is_repeatable(&client.method, client.headers.keys(), false) {
             return;
         }

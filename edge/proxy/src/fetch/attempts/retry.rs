@@ -80,10 +80,12 @@ impl<'a> Attempts<'a> {
         match choose_next_step(failed.upstream, &self.describe_retry(failed), result) {
             RetryDecision::Stop => None,
             RetryDecision::Failover => {
-                // Without a pause, so it must not wrap around to an upstream that has failed.
+                // A failover has no pause, so it must not wrap around to an upstream that has
+                // failed.
                 match self.admit_untried(failed.index + 1, now.mono) {
                     Ok(next) => {
-                        // For this upstream it is a new request, but it earns no retries.
+                        // Count a new request for this upstream, without adding to its retry
+                        // budget.
                         let counters = &next.position.upstream.guard.counters;
                         self.core.meters.edge.increment(&counters.requests);
                         Some((next, None))
@@ -110,7 +112,7 @@ impl<'a> Attempts<'a> {
                 if delay >= deadline.remaining(now.mono) {
                     return None;
                 }
-                // Last, so that only a retry that will be sent uses the budget.
+                // Spend the budget last, so that only a retry that will be sent uses it.
                 if !next.position.upstream.guard.try_spend_retry(self.core.meters.edge, now.mono) {
                     return None;
                 }

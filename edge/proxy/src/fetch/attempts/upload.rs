@@ -29,13 +29,13 @@ pub(super) async fn buffer_body(
         let origins = site.list_reachable_origins(client.plan.rules());
         origins.filter(|origin| !origin.has_only_files()).map(|origin| origin.buffer_uploads)
     };
-    // A child edge has waited already.
+    // Do not buffer streams, or the body from a child edge, which has waited for it already.
     if client.is_from_edge() || is_stream(&client.headers) || settings().all(|it| it == Some(false))
     {
         return Ok(body);
     }
     let needs_length = settings().any(|it| it == Some(true));
-    // Some clients never end a GET. It has had its time to show a body.
+    // Stop waiting for a GET that has shown no body by now: some clients never end one.
     if is_read(client) && !needs_length && is_silent(&mut body).await? {
         return Ok(body);
     }

@@ -76,7 +76,7 @@ pub(super) fn describe_response(
         return None;
     }
     let part = match file_length {
-        // A player leaves before the end of what it has requested.
+        // Compare only the start of a large file, media or a range: a player leaves before the end.
         Some(file_length)
             if (is_large
                 || head.kind == ContentKind::Media
@@ -175,7 +175,7 @@ fn has_function(visit: &RequestContext) -> bool {
     if !client.is_from_edge() || site.function.is_none() {
         return false;
     }
-    // The function of a child may have passed the request on unchanged.
+    // Match the URL, because the function of a child edge may have passed the request on unchanged.
     client.to_uri().is_none_or(|uri| {
         let url = &Destination::resolve(&uri);
         find_function(site, &client.method, url, &client.headers, &client.visitor).is_some()

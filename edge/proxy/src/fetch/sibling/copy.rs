@@ -201,7 +201,7 @@ impl CopyHead {
         if self.no_cache {
             head.require_validation();
         }
-        // The first edge knows whether its client was anonymous.
+        // Keep the decision of the first edge: only it knows whether its client was anonymous.
         if !self.may_be_last_resort {
             head.forbid_last_resort();
         }

@@ -80,7 +80,7 @@ impl Import<'_> {
         read_variants(core, site, RuleSet::NONE, key).await; // the disk may have newer ones
         let max_variants = usize::from(edge.settings().cache.max_variants.get());
         let mut overall = MoveResult::Absent;
-        // An outage copy does not count as a variant.
+        // Allow one more than `max_variants`, because an outage copy does not count as a variant.
         for variant in 0..=max_variants {
             let mut has_more = false;
             let fetching = timeout(COPY_TIMEOUT, self.fetch_variant(key, variant, &mut has_more));
@@ -132,9 +132,10 @@ impl Import<'_> {
     ) -> Result<(), MoveResult> {
         let Self { core, site, .. } = *self;
         let (public_key, subkey) = split_subkey(key.as_str());
-        // Both before the request, so that purges and withdrawals during the transfer apply.
+        // Take the stamp and the ticket before the request, so that purges and withdrawals during
+        // the transfer apply.
         let stamp = core.edge.epochs.stamp();
-        // Also in a rehearsal, whose client gets the copy from the cache.
+        // Take a real ticket even in a rehearsal, whose client gets the copy from the cache.
         let ticket = core.edge.store.issue_ticket(&public_key.into());
         let sent = core.now();
         let (copy, body) = self.request_copy(key, variant).await?;
@@ -146,7 +147,7 @@ impl Import<'_> {
         let (mut head, request) =
             copy.judge(site, public_key, source, &times).ok_or(MoveResult::Refused)?;
         self.check_tombstones(public_key, &head)?;
-        // The owner keeps the original, and sees what happens to it.
+        // Keep only a hot copy, because the owner keeps the original and sees what happens to it.
         if self.sibling.is_owner && !core.edge.peers.load().siblings.owns(public_key) {
             head.mark_hot_copy();
             head.keep_in_memory();
@@ -295,7 +296,7 @@ impl Import<'_> {
         let now = self.core.now();
         let new = CacheObject::clone(&entry);
         let is_better = |old: &CacheObject| self.should_replace(old, &new, now);
-        // Also a variant with another `Vary`, which the commit would remove.
+        // Also compare with a variant that has another `Vary`, which the commit would remove.
         if !new.head().is_outage_copy()
             && let Lookup::Found(old) =
                 store.select(new.key(), &store.variants(new.key()), request, now)
