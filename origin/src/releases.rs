@@ -193,7 +193,7 @@ impl Releases {
             let Some(asset) = snapshot.find_asset(path) else {
                 return snapshot.current.is_some().then(unreadable_release);
             };
-            // An asset of a page that is still open in a browser.
+            // Serve an earlier release's asset, for a page that is still open in a browser.
             let found = self.open_file(&snapshot, path, asset, Lookup::Found).await;
             return Some(ReleaseLookup {
                 found,

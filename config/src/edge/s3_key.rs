@@ -138,7 +138,8 @@ fn parse_variables(text: &str) -> Result<S3Key, String> {
 fn parse_unnamed(text: &str) -> Result<S3Key, String> {
     let mut lines: Vec<&str> = Vec::new();
     for (_, line) in list_lines(text) {
-        // A password that a person has chosen can start like a comment.
+        // Keep a single word after the ID even if it starts like a comment: it may be a chosen
+        // password.
         let is_secret = matches!(lines.as_slice(), [id] if !id.contains(':'))
             && !line.contains(char::is_whitespace);
         if is_secret || !is_comment(line) {

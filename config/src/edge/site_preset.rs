@@ -73,7 +73,7 @@ impl Site {
             let spares_paths = has_exceptions
                 || is_partial(&rule.when)
                 || rule.unless.as_ref().is_some_and(When::has_path);
-            // An auth service has exceptions of its own.
+            // Assume that an auth service leaves some pages open, as it has exceptions of its own.
             (rule.forward_auth.is_some() || restricts && spares_paths) && has_index(&rule.when)
         };
         self.rule.iter().any(guards)

@@ -347,7 +347,8 @@ fn check_headers(rule: &SiteRule, at: &KeyPath<'_>, errors: &mut Vec<Violation>)
                 "request_set" if name == "host" => {
                     Some("is a reserved header: use preserve_host or default_host of the site")
                 }
-                // Origins get it only with the profile `rfc`, and loops are detected by `CDN-Loop`.
+                // Allow editing `Via`: origins get it only with the profile `rfc`, and `CDN-Loop`
+                // detects loops.
                 "request_set" | "request_remove" if name == "via" => None,
                 _ if RESERVED_HEADERS.contains(&name.as_str()) || name.starts_with("meridian-") => {
                     Some("is a hop-by-hop or reserved header: rules cannot change it")

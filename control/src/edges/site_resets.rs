@@ -33,7 +33,7 @@ pub(crate) fn read_reset(histories: &[&Value], current: Option<&Value>) -> Optio
         && let Some(before) = read_last_revision(histories)
         && needs_reset(before.as_ref(), site)
     {
-        // Without a time, so that every stream reports the same one.
+        // Pass no time, so that every stream reports the same reset.
         reset = Some(advance_reset(reset, before.is_none(), 0));
     }
     reset.map(|reset| json!(reset))

@@ -38,7 +38,7 @@ pub fn system_roots() -> Result<Arc<RootCertStore>, TlsError> {
 fn load_system_certificates() -> Vec<CertificateDer<'static>> {
     let found = rustls_native_certs::load_native_certs();
     if let Some(problem) = found.errors.first() {
-        // Without its cause, which may quote the file.
+        // Do not log the error's cause, which may quote the file.
         warn!(problem = problem.context, "CAs of the system may be missing");
     }
     let mut all = found.certs;

@@ -163,7 +163,8 @@ async fn remove_node(args: &NodeRemoveArgs) -> Result<(), CommandError> {
     let is_from_init = nodes.iter().any(|node| node.joined.is_some());
     let is_edge = nodes.iter().any(|node| node.name == *name && node.role == JoinRole::Edge);
     if is_edge && !is_from_init {
-        // Such a cluster removes only an edge that has stopped, which has no cache to move.
+        // A cluster that is not from `meridian init` removes only an edge that has stopped, which
+        // has no cache to move.
         wait_for_silence(&control, name).await?;
     } else if is_edge && !args.force {
         move_cache(&control, name).await?;

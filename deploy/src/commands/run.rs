@@ -225,7 +225,8 @@ where
     runtime.shutdown_timeout(BLOCKING_GRACE);
     meridian_control_client::traces::finish(traces::FLUSH_TIMEOUT);
     if outcome.is_ok() {
-        // A supervisor or a successor keeps the network.
+        // Wait until the kernel has sent the responses, unless a supervisor or a successor keeps
+        // the network.
         if !args.supervised && !handover::is_replaced() && !is_restarting() {
             let deadline = stopped_at.unwrap_or_else(Instant::now)
                 + config.handover_timeout()
@@ -237,7 +238,8 @@ where
         tracing::info!("drained");
     }
     if is_restarting() {
-        // Also after a slow drain: a replica recovers from a crash, and nothing else may restart it.
+        // Restart even after a slow drain: a replica recovers from a crash, and nothing else may
+        // restart it.
         return Err(upgrade::exec_binary());
     }
     outcome

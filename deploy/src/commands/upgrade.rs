@@ -96,7 +96,7 @@ fn lacks_disk_cache(node: &Path) -> bool {
 /// Waits until a restarted replica has caught up, so that the next one may restart.
 async fn wait_for_replica(client: &Client) -> Result<(), ClientError> {
     let deadline = sys::now() + UPGRADE_TIMEOUT;
-    // The second is a short read for which the replica itself must be up to date.
+    // `/v1/conflicts` is a short read for which the replica itself must be up to date.
     for path in ["/readyz", "/v1/conflicts"] {
         while let Err(error) = client.get_bytes(path).await {
             if !error.is_retryable() && path != "/readyz" {

@@ -257,7 +257,7 @@ impl Page {
             urls.push(found.url.to_owned());
             None
         });
-        // The others are for denser screens.
+        // Load only the first image of an `image-set`: the others are for denser screens.
         let count = if style.contains("image-set(") { 1 } else { urls.len() };
         urls.iter().take(count).for_each(|url| self.load(url));
     }

@@ -185,7 +185,7 @@ impl Summary {
 
     /// What this log lacks that usual logs have, and that changes hits or sizes.
     pub fn list_doubts(&self) -> Vec<String> {
-        // A few ranges do not change a result.
+        // Report only gaps in more than 5 % of the requests: a few do not change a result.
         let is_common = |gap| self.gaps.get(&gap).is_some_and(|count| count * 20 > self.requests);
         self.describe_gaps(|gap| {
             matches!(gap, Gap::Time | Gap::Range | Gap::Method | Gap::Status) && is_common(gap)

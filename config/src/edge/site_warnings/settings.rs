@@ -157,7 +157,7 @@ fn add_stale_max_warnings(
 
 fn add_timeout_warning(site: &Site, at: &KeyPath<'_>, warnings: &mut Vec<Violation>) {
     let Some(timeout) = site.total_timeout else { return };
-    // An `[[origin]]` of the edge is not known here.
+    // Do not warn if the site uses an `[[origin]]` of the edge, whose timeout is not known here.
     let origins = site.ordered_origins().into_iter();
     let timeouts: Option<Vec<_>> =
         origins.map(|origin| Some(site.find_upstream(origin)?.effective_total_timeout())).collect();
@@ -197,7 +197,7 @@ fn add_compression_warnings(site: &Site, at: &KeyPath<'_>, warnings: &mut Vec<Vi
 
 fn add_upstream_warnings(upstream: &Upstream, at: &KeyPath<'_>, warnings: &mut Vec<Violation>) {
     let Upstream { adaptive, retry, breaker, .. } = upstream;
-    // That key also applies to reused connections.
+    // Allow `idempotency_keys` without retries: it also applies to reused connections.
     let no_retry = Retry {
         enabled: Some(false),
         idempotency_keys: retry.idempotency_keys,

@@ -37,7 +37,8 @@ pub(in crate::api) const CLUSTER: Route = leader_route(
 async fn export_cluster(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, request, .. } = call;
     parse_bearer(request.headers())?;
-    // Before the scopes, so that a `config` token backs up any other cluster without a warning.
+    // Check for `[join]` before the scopes, so that a `config` token backs up a cluster without it
+    // and gets no warning.
     let joins = require_joins(context)?;
     let by = authorize_owner(context, request.headers())?;
     let keyring = context.keyring.as_ref().ok_or_else(|| {

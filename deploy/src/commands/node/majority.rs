@@ -64,7 +64,7 @@ impl Notices {
 /// Fails if there is no majority to keep, so that waiting would not help.
 pub(super) async fn wait_to_stop(replica: &str, all: &[String]) -> Result<(), CommandError> {
     let majority = all.len() / 2 + 1;
-    // Without them it still waits, which is the safe side.
+    // Without notices, this replica still waits for a majority, which is the safe side.
     let notices = Notices::open(replica).await.inspect_err(|error| {
         print_notice(&format!("warning: cannot detect whether all replicas stop: {error}"));
     });

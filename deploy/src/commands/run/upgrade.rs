@@ -188,7 +188,8 @@ impl Upgrader {
         drop(self.requests);
         let (mut reader, mut writer) = successor.channel.split();
         let reporting = async {
-            // A release without a link would take a message for the exit.
+            // Report only to a successor with a link: an older release would take a message for the
+            // exit.
             if successor.has_link {
                 handover::wait_for_last_requests().await;
                 drop(writer.write_all(&[MSG_CLOSED]).await);

@@ -53,7 +53,7 @@ pub(super) async fn crawl_sites(
     if starts.is_empty() {
         starts.push("/");
     }
-    // By what precedes their paths in a seed: nothing for the default site.
+    // Group the URLs by what precedes their paths in a seed, which is nothing for the default site.
     let mut sites: BTreeMap<String, Vec<Url>> = BTreeMap::new();
     for start in starts {
         let is_path = start.starts_with('/');
@@ -117,7 +117,8 @@ pub(super) async fn probe_visits(
         let headers =
             HeaderMap::from_iter(allowed.map(|(name, value)| (name.clone(), value.clone())));
         let lines = format_headers(&headers);
-        // These say how a visitor got to a page, and would repeat it.
+        // Ignore the headers that say how a visitor got to a page, or it would be probed several
+        // times.
         let is_steady = |line: &&String| {
             !["sec-fetch-site:", "sec-fetch-user:"].iter().any(|it| line.starts_with(it))
         };

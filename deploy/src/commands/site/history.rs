@@ -132,7 +132,8 @@ pub(super) async fn roll_back(args: &SiteRollbackArgs) -> Result<(), CommandErro
     let confirmed = confirmation.wait(&value, args.write.timeout.get()).await;
     let edges = check_confirmed(name, confirmed).inspect_err(|_| advise())?;
     if args.purge {
-        // Again: where sites and purges use different engines, an edge may get the first purge before the site.
+        // Send it again: where sites and purges use different engines, an edge may get the first
+        // purge before the site.
         purge = send().await?.purge;
     }
     if let Some(receipt) = &mut purge {

@@ -139,7 +139,7 @@ pub(crate) fn build_report(
     mut upstream: UpstreamTotals,
     simulated: Option<SimulatedRun>,
 ) -> Report {
-    // They cost the origin nothing, so they would all count as hits.
+    // Measure no hit ratios for the edge's own redirects, which would all count as hits.
     if has_only_own_redirects(options, measured.counters) {
         upstream.snapshots = None;
         upstream.series = OriginSeries::default();

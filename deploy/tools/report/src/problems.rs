@@ -228,7 +228,8 @@ pub async fn summarize_problems(check: &Check, edges: &[Edge]) -> Option<String>
     let onset = Onset { since: sys::wall().as_secs(), is_exact: false };
     let mut worst = check.rank_problems(|_| onset).into_iter().next()?;
     let summary = format!("{}. {}", worst.title, worst.effect);
-    // Shares would include the requests from before that.
+    // Show no shares if no visitor reaches the site: they would include requests from before the
+    // failure.
     if check.visitors.reach == Reach::None {
         return Some(match check.visitors.failed {
             0 => summary,
@@ -298,7 +299,7 @@ impl Check {
                 "origin_cut"
             }
             "edge_down" if is_running && is_served => "edge_cut",
-            // Without a majority, the replicas cannot mark it.
+            // Report the edge as down here, because replicas without a majority cannot mark it.
             "edge_unreachable" if probe == Some(Probe::Failed) && !self.has_quorum() => "edge_down",
             NODE_DOWN if has_role(reporter, Role::Origin) => "origin_down",
             "breaker_open" if self.find_origin(&problem.subject).is_some_and(|it| it.shield) => {

@@ -30,7 +30,7 @@ pub async fn find_outage(target: &Target) -> Result<Option<Outage>, CommandError
     if let Some(origin) = origins.find(|origin| origin.failing_since.is_some()) {
         return Ok(Some(Outage { origin: origin.name, has_shield }));
     }
-    // While all pages are fresh, no edge has noticed.
+    // Probe the origins too: while all pages are fresh, no edge notices an outage.
     for origin in target.cluster.iter().flat_map(|cluster| &cluster.origins) {
         if let Ok(server) = WebServer::parse(&origin.url)
             && server.is_unreachable().await

@@ -42,7 +42,7 @@ pub fn follow_cluster(
         let cluster = describe_urls(controls, &Tokens::from_env())?;
         Arc::new(move || Some(cluster.clone()))
     };
-    // Otherwise each poll would read the file.
+    // Load the CA once, or each poll would read the file.
     if let Some(ca) = load_cluster_ca().map_err(CommandError::Usage)? {
         TARGET_CA.get_or_init(|| ca);
     }

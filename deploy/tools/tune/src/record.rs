@@ -34,7 +34,8 @@ pub(crate) fn start_visit_edge(
     server: &WebServer,
     listen: SocketAddr,
 ) -> Result<TestEdge, CommandError> {
-    // An edge would share the port of another, and get only a part of the visit.
+    // Refuse a port that is in use: this edge would share it with another, and get only a part of
+    // the visit.
     check_addr_free(listen).map_err(|_taken| {
         CommandError::Failed(format!(
             "{listen} is in use: stop `meridian up` if it is running, or name another address with --listen"

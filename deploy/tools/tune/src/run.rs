@@ -74,7 +74,7 @@ fn choose_plan<'e>(
     {
         plan.rules.retain(|rule| !is_for_pages(rule));
     }
-    // After a no, hiding a cookie may gain nothing.
+    // Select the cookies again: without the declined rules, hiding one may gain nothing.
     plan.hidden_cookies = estimator.select_cookies(&plan, plan.hidden_cookies.clone())?;
     Ok(plan)
 }

@@ -30,7 +30,7 @@ pub(crate) fn start_detached() -> Result<(), CommandError> {
     if own_end.read_exact(&mut [0]).is_ok() {
         return Ok(());
     }
-    // It has printed its error.
+    // Exit without a message, because the child has printed its error.
     let code = child.wait().map_err(failed)?.code().filter(|code| *code != 0);
     process::exit(code.unwrap_or(1))
 }

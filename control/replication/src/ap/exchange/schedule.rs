@@ -139,7 +139,8 @@ impl Exchange {
         if !is_deferred {
             backlog.wait(Duration::ZERO).await;
         }
-        // It would repeat a large message that is not confirmed yet.
+        // Start no exchange during a transfer: it would repeat a large message that is not
+        // confirmed yet.
         if self.peers.links.has_transfer() {
             backlog.urgent.mark_changed();
             std::future::pending::<()>().await;

@@ -60,7 +60,8 @@ fn describe_command(
 ) -> String {
     let mut text = format!("### {path}\n\n{}", format_sentence(&to_text(command.get_about())));
     if let Some(topic) = topic {
-        // Not the title, so that editing another page does not outdate this one.
+        // Link by file name rather than title, so that editing another page does not outdate this
+        // one.
         let stem = topic.rsplit('/').next().unwrap();
         text += &format!(" Manual: [{stem}](../{topic}.md).");
     }

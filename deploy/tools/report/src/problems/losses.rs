@@ -47,7 +47,8 @@ impl Check {
             (Engine::Ap, Engine::Cp) => "Site changes need a majority of the replicas.",
             (Engine::Ap, Engine::Ap) => "The other replicas accept purges and site changes.",
         };
-        // The replica may have gone with its whole host.
+        // Promise nothing about visitors if an edge is down too: the replica's whole host may be
+        // gone.
         let mut edges = self.nodes.iter().filter(|node| node.role == Role::Edge);
         if !self.visitors.has_front_doors && edges.any(|edge| edge.probe == Probe::Failed) {
             return changes.to_owned();

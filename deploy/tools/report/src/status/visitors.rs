@@ -52,7 +52,7 @@ pub(crate) fn check_visitors(nodes: &[NodeStatus], problems: &mut Vec<Problem>) 
     let edges = Vec::from_iter(nodes.iter().filter(|node| node.role == Role::Edge));
     let mut reports = list_relayed(nodes.iter().filter_map(|node| node.replica.as_ref()));
     let is_dead = |node: &NodeStatus| node.probe == Probe::Failed && !node.is_discovered;
-    // That is newer than its last poll.
+    // Drop the relayed report of a dead front door: the failed probe is newer than its last poll.
     for front in fronts.iter().filter(|front| is_dead(front)) {
         reports.remove(front.name.as_str());
     }

@@ -134,7 +134,7 @@ impl<'t> Advisor<'t> {
             return Err("the site already ignores these parameters".to_owned());
         }
         keyed.into_iter().try_for_each(|input| self.check_parameter(input))?;
-        // Those of all rows, so that all `utm_` ones are advised at once.
+        // Collect the parameters of all rows, so that all `utm_` ones are advised at once.
         let harmless: BTreeSet<_> = list_inputs(self.traffic)
             .filter(|input| !self.is_dropped(input) && self.check_parameter(input).is_ok())
             .collect();

@@ -53,7 +53,7 @@ impl Planner<'_> {
             site.challenge = None;
         }
         site.function = self.function().or(site.function);
-        // The output of `site get` has them already.
+        // Skip the rules that the site has already, as in the output of `site get`.
         let mut added = self.site_rules();
         added.retain(|rule| !site.rule.contains(rule));
         site.rule.extend(added);
