@@ -84,8 +84,9 @@ pub struct Edge {
     #[serde(default)]
     pub watch: bool,
     /// Files with further `[[site]]`, `[[origin]]`, `[[certificate]]`, `[[token]]` and `[peers]`
-    /// entries, or with an `include` of their own; or site files. `*` matches any part of a name, and matches are
-    /// read in sorted order. Relative paths start at the directory of the file that contains them.
+    /// entries, or with an `include` of their own; or site files. `*` matches any part of a name,
+    /// and matches are read in sorted order. Relative paths start at the directory of the file that
+    /// contains them. `*` skips names with a leading dot. Includes may be nested 8 deep.
     /// Example: `["sites/*.toml"]`
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub include: Vec<PathBuf>,
@@ -256,7 +257,8 @@ pub struct Cache {
     pub max_variants: NonZeroU16,
     /// How many cached bodies of 64KiB or more are kept in memory files, which the kernel sends
     /// without copying. Other bodies are copied. Each needs a file descriptor, and at most an
-    /// eighth of the process limit (`ulimit -n`) is used. 0 turns this off.
+    /// eighth of the process limit (`ulimit -n`) is used. 0 turns this off. It has no effect on
+    /// macOS.
     /// Range: 0 to 1000000.
     pub memory_files: u32,
     /// After the last client has disconnected, the edge still fetches and caches a body if at most

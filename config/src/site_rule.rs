@@ -238,9 +238,11 @@ pub struct SiteRule {
     /// See [`Cookies`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cookies: Option<Cookies>,
-    /// Reduces `Accept` to those of up to two image types that the client names. An image resizer
-    /// then produces at most four variants of a URL, instead of one per browser. `[]` cancels an
-    /// earlier rule.
+    /// Reduces `Accept` to those of up to two image types that the client names, followed by
+    /// `*/*;q=0.8`, or to `*/*` if it names neither. An image resizer then produces at most four
+    /// variants of a URL, instead of one per browser. Conditions and functions see the original
+    /// header, and signed requests (AWS Signature V4, RFC 9421) keep it. `[]` cancels an earlier
+    /// rule.
     /// Default: `Accept` is not changed.
     /// Example: `["image/avif", "image/webp"]`
     #[serde(default, skip_serializing_if = "Option::is_none")]

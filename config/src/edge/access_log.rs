@@ -25,7 +25,9 @@ const COMBINED: &str = "{client} - - [{time}] \"{method} {path} {protocol}\" {st
 #[serde(default)]
 pub struct AccessLog {
     /// The destination: `"stdout"`, `"syslog"`, `"syslog:"` followed by the path of a socket, or
-    /// the path of a file. A file is reopened after it has been renamed or removed.
+    /// the path of a file. A file is reopened after it has been renamed or removed. `"syslog"`
+    /// writes to `/dev/log` (on macOS, `/var/run/syslog`), with facility `local7` and severity
+    /// `info`.
     pub to: Destination,
     /// `"combined"` as in Apache httpd and nginx, `"json"` with OpenTelemetry's attribute names, or
     /// a template. Write `{{` and `}}` for literal braces. The variables are `time`, `timestamp`,
@@ -37,8 +39,10 @@ pub struct AccessLog {
     /// The fraction of requests that are logged.
     /// Range: above 0, at most 1.
     pub sample: Ratio,
-    /// Logs query strings, also those of referrers. Signatures, tokens and passwords in them are
-    /// masked.
+    /// Logs query strings, also those of referrers. It masks URL signatures, parameters whose names
+    /// suggest a token, password, key or session, and values that look random: those with 16
+    /// letters and digits in a row, or with frequent changes between small letters, capitals and
+    /// digits.
     pub queries: bool,
     /// Memory for lines that have not been written yet. When it is full, lines are dropped and
     /// counted: requests never wait for the log.

@@ -16,9 +16,12 @@ pub struct GeoIp {
     /// code.
     /// Example: `"CF-IPCountry"`
     pub header: Option<String>,
-    /// A MaxMind database (`.mmdb`) of countries or cities, or a table with lines such as
-    /// `192.0.2.0/24,DE` or `192.0.2.0,192.0.2.255,DE`. The smallest matching network wins. The file
-    /// is read again when it changes.
+    /// A MaxMind database (`.mmdb`) of countries or cities, or a table of up to 5,000,000 lines
+    /// such as `192.0.2.0/24,DE` or `192.0.2.0,192.0.2.255,DE`. A table is rejected if its column
+    /// of countries is unclear. A heading can name the columns: `network`, or `start_ip` and
+    /// `end_ip`, and `country_code`. A MaxMind record without `country` uses its
+    /// `registered_country`. The smallest matching network wins. The file is read again when it
+    /// changes.
     /// Example: `"countries.csv"`
     pub file: Option<PathBuf>,
 }

@@ -37,8 +37,12 @@ pub struct S3 {
     /// The object for paths that end with `/`. Without it they get a 404.
     /// Example: `"index.html"`
     pub index: Option<String>,
-    /// A file with `ID:SECRET`, or with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and optionally
-    /// `AWS_SESSION_TOKEN` as `NAME=VALUE` lines.
+    /// A file with one key: `ID:SECRET`, or the ID and the secret on two lines, optionally followed
+    /// by a session token of at least 100 characters. It may instead have `AWS_ACCESS_KEY_ID`,
+    /// `AWS_SECRET_ACCESS_KEY` and optionally `AWS_SESSION_TOKEN` as `NAME=VALUE` lines. Lines that
+    /// start with `#` or `;` are comments. A new key applies within 10 s for an `[[origin]]`, and
+    /// at the next reload or `site put` for a site. A new key keeps the cache, but another
+    /// endpoint, bucket, prefix or index purges the site.
     /// Example: `"media-key"`
     pub key_file: Option<PathBuf>,
     /// The key itself, in place of `key_file`. The control plane stores it encrypted.

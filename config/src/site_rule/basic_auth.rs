@@ -40,7 +40,8 @@ pub struct BasicAuth {
     /// `meridian password` creates a hash.
     /// Example: `{ anna = "$2y$05$ReplaceWithYourOwnHasuNoPasswordMatchesThisExample00." }`
     pub users: BTreeMap<String, String>,
-    /// Further users: the content of an `.htpasswd` file, as a multi-line string.
+    /// Further users: the content of an `.htpasswd` file, as a multi-line string. `#NAME:HASH`
+    /// disables a user. A SHA-1 hash is an error, and so are two hashes on one line.
     pub htpasswd: String,
     /// The path of such a file, in place of `htpasswd`. It is read together with the site.
     /// Example: `".htpasswd"`

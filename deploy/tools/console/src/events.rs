@@ -35,7 +35,8 @@ const MAX_SITES: usize = 10;
 /// What has happened in a range.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct EventList {
-    /// The newest 200, oldest first.
+    /// The newest 200, oldest first. Changes to an edge's own file are missing. Without `site`,
+    /// they cover the ten sites that changed last.
     events: Vec<ChartEvent>,
     /// Why events may be missing.
     error: Option<String>,

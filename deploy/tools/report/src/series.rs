@@ -62,7 +62,10 @@ struct SeriesPoint {
     /// Its length. The last point may be shorter than a step.
     seconds: u64,
     requests: u64,
-    /// They add up to `requests`.
+    /// They add up to `requests`. `hit` is fresh from the cache, or shared with another request's
+    /// fetch. `stale` includes copies that replace an error. `miss` found no usable response, and
+    /// `bypass` skipped the cache. `local` came from the edge itself, such as a redirect. `error`
+    /// is any status of 500 or more, and `abandoned` means that the client left first.
     results: BTreeMap<ResponseKind, u64>,
     /// Further requests that still wait for a response, after at least 5 s. Only in the newest point
     /// and in totals.
