@@ -85,7 +85,7 @@ pub(crate) struct SeedArgs {
     /// Replace fresh responses too; each is served until the new one is cached
     #[arg(long)]
     pub(crate) refresh: bool,
-    /// Max requests per second to the origin, of all edges together [default: no limit]
+    /// Max requests per second to the origin, of all edges together [default: each edge's `seeding.rate`]
     #[arg(long, value_name = "N", value_parser = parse_rate)]
     pub(crate) rate: Option<f64>,
     /// Seed only the edges of this region; repeatable [default: all]

@@ -37,6 +37,8 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 const PURGE_DELIVERY: Duration = Duration::from_secs(1);
 /// Browsers request it without a reference.
 const FAVICON: &str = "/favicon.ico";
+/// Requests at a time without `--rate`: as many as a browser sends over HTTP/1.1.
+const CONCURRENCY: usize = 6;
 
 /// The cacheable or, for an outage, the public pages and assets that `starts` lead to, or else `/`.
 pub(super) async fn crawl_sites(
@@ -179,7 +181,7 @@ impl Guest {
         let address = if site.scheme() == "https" { &origin } else { edge };
         let client = Client::for_site(address, args.ca.as_deref())?;
         let client = client.with_host(site.authority()).with_timeout(TIMEOUT);
-        let client = client.with_max_size(MAX_BODY.to_usize()).with_keep_alive(1);
+        let client = client.with_max_size(MAX_BODY.to_usize()).with_keep_alive(CONCURRENCY);
         let interval =
             args.rate.map(|rate| Duration::from_secs_f64(1.0 / rate)).unwrap_or_default();
         let progress = ProgressBar::no_length();
@@ -211,6 +213,9 @@ async fn crawl_site(
     let fetch = async |path: &str| guest.fetch(path, headers).await;
     print_notice(&format!("crawling up to {} pages from {first}", args.max_pages));
     let mut crawl = Crawl::new(first, "");
+    if args.rate.is_none() {
+        crawl = crawl.with_concurrency(CONCURRENCY);
+    }
     if args.for_outage.is_some() {
         crawl = crawl.with_first_nofollow_links();
     }
@@ -220,7 +225,7 @@ async fn crawl_site(
         let hint = if cause.contains("421") { ". Give the full URL of the site" } else { "" };
         CommandError::Failed(format!("cannot crawl {first}: {cause}{hint}"))
     })?;
-    crawl.visit_page(FAVICON.to_owned(), &fetch).await;
+    crawl.visit_pages(vec![FAVICON.to_owned()], &fetch).await;
     crawl.follow_links(args.max_pages, &fetch).await;
     guest.progress.finish_and_clear();
     Ok(crawl)

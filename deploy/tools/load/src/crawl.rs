@@ -3,8 +3,8 @@
 //!
 //! # Invariants
 //! - Every path is on the site, and is percent-encoded, so it is safe to print in a terminal.
-//! - A crawl follows each path once. It fetches the assets of a page before the next page, so a
-//!   limit leaves at most one page incomplete.
+//! - A crawl follows each path once. It takes as many pages as it may request at a time, and
+//!   fetches their assets before the next pages, so a limit leaves only those incomplete.
 //! - Skipped URLs are reported in the notes.
 //! - Its memory is bounded, whatever the pages contain.
 
@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use http::{HeaderMap, StatusCode};
 use meridian_config::units::ByteSize;
 use meridian_control_wire::seed::MAX_URL;
@@ -76,6 +77,33 @@ pub struct Resource {
     pub dependencies: BTreeSet<String>,
 }
 
+/// A page or a subresource that a crawl is about to request.
+struct QueuedPath {
+    path: String,
+    /// The redirects in a row that have led to it.
+    redirects: usize,
+    is_page: bool,
+}
+
+impl QueuedPath {
+    /// Requests it after `earlier` other URLs, unless it exceeds a limit.
+    async fn request(
+        &self,
+        earlier: usize,
+        fetch: impl AsyncFn(&str) -> FetchResult,
+    ) -> FetchResult {
+        if self.redirects > MAX_REDIRECTS {
+            Err(format!("it takes more than {MAX_REDIRECTS} redirects"))
+        } else if self.path.len() > MAX_URL {
+            Err(format!("the path is longer than {MAX_URL} bytes"))
+        } else if earlier >= MAX_URLS {
+            Err(format!("the limit of {MAX_URLS} URLs was reached"))
+        } else {
+            fetch(&self.path).await
+        }
+    }
+}
+
 /// Follows the links of one site, breadth first.
 #[derive(Debug)]
 pub struct Crawl {
@@ -93,6 +121,8 @@ pub struct Crawl {
     keeps_assets: bool,
     /// See [`Self::with_first_nofollow_links`]. It ends with the first page.
     follows_any_link: bool,
+    /// Max requests at a time.
+    concurrency: usize,
     /// An estimate of all that it has kept.
     memory: usize,
 }
@@ -110,6 +140,7 @@ impl Crawl {
             skipped: BTreeMap::new(),
             keeps_assets: false,
             follows_any_link: false,
+            concurrency: 1,
             memory: 0,
         }
     }
@@ -124,6 +155,12 @@ impl Crawl {
     #[must_use]
     pub fn with_first_nofollow_links(self) -> Self {
         Self { follows_any_link: true, ..self }
+    }
+
+    /// Sends up to this many requests at a time, in place of one.
+    #[must_use]
+    pub fn with_concurrency(self, requests: usize) -> Self {
+        Self { concurrency: requests.max(1), ..self }
     }
 
     /// Counts the memory for `text`. `false`: there is none left.
@@ -150,9 +187,9 @@ impl Crawl {
     pub async fn visit_start(
         &mut self,
         path: String,
-        fetch: impl AsyncFnMut(&str) -> FetchResult,
+        fetch: impl AsyncFn(&str) -> FetchResult,
     ) -> Result<(), String> {
-        self.visit_page(path, fetch).await;
+        self.visit_pages(vec![path], fetch).await;
         self.follows_any_link = false;
         if self.resources.iter().any(|resource| resource.status.is_success()) {
             return Ok(());
@@ -171,51 +208,65 @@ impl Crawl {
     pub async fn follow_links(
         &mut self,
         max_pages: NonZeroU32,
-        mut fetch: impl AsyncFnMut(&str) -> FetchResult,
+        fetch: impl AsyncFn(&str) -> FetchResult,
     ) {
-        let mut pages = 1;
+        let mut pages_left = max_pages.get() as usize - 1;
+        while pages_left > 0 && !self.pages.is_empty() {
+            let count = self.concurrency.min(pages_left).min(self.pages.len());
+            let paths = self.pages.drain(..count).collect();
+            pages_left -= self.visit_pages(paths, &fetch).await;
+        }
         while let Some(path) = self.pages.pop_front() {
-            if pages < max_pages.get() {
-                let before = self.resources.len();
-                self.visit_page(path, &mut fetch).await;
-                pages += u32::from(self.resources.len() > before);
-            } else if !self.visited.contains(&path) {
+            if !self.visited.contains(&path) {
                 self.skip_path(path, &format!("--max-pages {max_pages} was reached"));
             }
         }
     }
 
-    /// Requests a page and all its subresources, and queues its links.
-    pub async fn visit_page(
+    /// Requests pages and all their subresources, and queues their links. Returns how many of the
+    /// pages were new and have responded.
+    pub async fn visit_pages(
         &mut self,
-        path: String,
-        mut fetch: impl AsyncFnMut(&str) -> FetchResult,
-    ) {
-        let mut queue = VecDeque::from_iter(self.claim_path(&path).then_some((path, 0)));
-        while let Some((path, redirects)) = queue.pop_front().filter(|_| !self.is_full()) {
-            let response = if redirects > MAX_REDIRECTS {
-                Err(format!("it takes more than {MAX_REDIRECTS} redirects"))
-            } else if path.len() > MAX_URL {
-                Err(format!("the path is longer than {MAX_URL} bytes"))
-            } else if self.resources.len() >= MAX_URLS {
-                Err(format!("the limit of {MAX_URLS} URLs was reached"))
-            } else {
-                fetch(&path).await
-            };
-            match response {
-                Ok(response) => {
-                    let mut resource = self.describe_response(path, &response, true);
-                    let redirects =
-                        if response.status.is_redirection() { redirects + 1 } else { 0 };
-                    let new = resource.dependencies.iter().filter(|path| self.claim_path(path));
-                    queue.extend(new.map(|path| (path.clone(), redirects)));
-                    let is_kept = self.keeps_assets || response.status.is_redirection();
-                    resource.dependencies.retain(|path| is_kept && self.reserve_memory(path));
-                    self.resources.push(resource);
+        paths: Vec<String>,
+        fetch: impl AsyncFn(&str) -> FetchResult,
+    ) -> usize {
+        let new = paths.into_iter().filter(|path| self.claim_path(path));
+        let mut queue: VecDeque<_> =
+            new.map(|path| QueuedPath { path, redirects: 0, is_page: true }).collect();
+        let mut pages = 0;
+        while !queue.is_empty() && !self.is_full() {
+            let batch = Vec::from_iter(queue.drain(..self.concurrency.min(queue.len())));
+            let numbered = batch.iter().zip(self.resources.len()..);
+            let results = join_all(numbered.map(|(queued, number)| queued.request(number, &fetch)));
+            let results = results.await;
+            for (queued, result) in batch.into_iter().zip(results) {
+                match result {
+                    Ok(response) => {
+                        pages += usize::from(queued.is_page);
+                        self.add_response(queued, &response, &mut queue);
+                    }
+                    Err(cause) => self.skip_path(queued.path, &cause),
                 }
-                Err(cause) => self.skip_path(path, &cause),
             }
         }
+        pages
+    }
+
+    /// Records a response, and adds what it loads or redirects to to `queue`.
+    fn add_response(
+        &mut self,
+        queued: QueuedPath,
+        response: &Response,
+        queue: &mut VecDeque<QueuedPath>,
+    ) {
+        let is_redirect = response.status.is_redirection();
+        let redirects = if is_redirect { queued.redirects + 1 } else { 0 };
+        let mut resource = self.describe_response(queued.path, response, true);
+        let new = resource.dependencies.iter().filter(|path| self.claim_path(path));
+        queue.extend(new.map(|path| QueuedPath { path: path.clone(), redirects, is_page: false }));
+        let is_kept = self.keeps_assets || is_redirect;
+        resource.dependencies.retain(|path| is_kept && self.reserve_memory(path));
+        self.resources.push(resource);
     }
 
     /// Requests only `path`, even if it has been requested with other headers before.
@@ -370,23 +421,59 @@ pub fn extract_path(url: &Url) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use futures_util::FutureExt as _;
     use http::header::CONTENT_TYPE;
     use http::{HeaderMap, StatusCode};
 
     use super::{Crawl, MAX_MEMORY, Response};
 
+    fn build_page(html: String) -> Response {
+        let headers = HeaderMap::from_iter([(CONTENT_TYPE, "text/html".parse().unwrap())]);
+        Response { status: StatusCode::OK, headers, body: html.into() }
+    }
+
     /// A crawl of a site whose pages all have the body that `write_page` returns for their number.
     fn crawl_pages(write_page: impl Fn(usize) -> String) -> Crawl {
         let mut crawl = Crawl::new(&"http://shop.example/".parse().unwrap(), "");
-        let mut count = 0;
-        let mut fetch = async |_path: &str| {
-            count += 1;
-            let headers = HeaderMap::from_iter([(CONTENT_TYPE, "text/html".parse().unwrap())]);
-            Ok(Response { status: StatusCode::OK, headers, body: write_page(count).into() })
+        let count = Cell::new(0);
+        let fetch = async |_path: &str| {
+            count.update(|count| count + 1);
+            Ok(build_page(write_page(count.get())))
         };
-        crawl.visit_page("/".to_owned(), &mut fetch).now_or_never().unwrap();
+        crawl.visit_pages(vec!["/".to_owned()], fetch).now_or_never().unwrap();
         crawl
+    }
+
+    #[tokio::test]
+    async fn concurrent_requests_reach_the_same_pages_and_keep_the_limit() {
+        let crawl_site = async |concurrency| {
+            let (running, peak) = (Cell::new(0), Cell::new(0));
+            let fetch = async |path: &str| {
+                running.update(|running| running + 1);
+                peak.set(peak.get().max(running.get()));
+                tokio::task::yield_now().await;
+                running.update(|running| running - 1);
+                Ok(build_page(match path {
+                    "/" => (0..20).map(|number| format!("<a href=/{number}>")).collect(),
+                    _ if path.ends_with(".png") => String::new(),
+                    _ => format!("<img src={path}.png>"),
+                }))
+            };
+            let site = "http://shop.example/".parse().unwrap();
+            let mut crawl = Crawl::new(&site, "").with_concurrency(concurrency);
+            crawl.visit_start("/".to_owned(), &fetch).await.unwrap();
+            crawl.follow_links(11.try_into().unwrap(), &fetch).await;
+            (peak.get(), crawl.list_notes(), crawl.visited)
+        };
+
+        let (serial_peak, serial_notes, serial_paths) = crawl_site(1).await;
+        let (peak, notes, paths) = crawl_site(4).await;
+
+        assert_eq!((serial_peak, peak), (1, 4));
+        assert_eq!(paths.len(), 1 + 10 * 2, "the first page, and ten with their images");
+        assert_eq!((notes, paths), (serial_notes, serial_paths));
     }
 
     #[test]

@@ -17,6 +17,7 @@ use meridian_support::crawling::{SITEMAPS, decode_response, parse_robots};
 use meridian_support::error::CommandError;
 use meridian_support::output::print_notice;
 use meridian_support::url_list;
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 use url::Url;
 
@@ -209,6 +210,12 @@ async fn repeat_visit(
     Err(first.unwrap_or_else(|| crawl.list_notes().concat()))
 }
 
+/// The function with which a crawl sends its requests. They take turns at the fetcher.
+fn share_fetcher(fetcher: &mut Fetcher, cdn: &Cdn) -> impl AsyncFn(&str) -> FetchResult {
+    let fetcher = Mutex::new(fetcher);
+    async move |path: &str| fetcher.lock().await.fetch(cdn, path).await
+}
+
 /// Crawls the site through `cdn`, or repeats its recorded visit. Also returns the min time between two requests.
 pub(super) async fn warm_cache(
     cdn: &Cdn,
@@ -223,7 +230,7 @@ pub(super) async fn warm_cache(
             return repeat_visit(cdn, target, &mut fetcher, &mut crawl).await.map(|()| None);
         }
         let sitemaps = fetcher.read_robots(cdn, site, args.ignore_robots).await?;
-        crawl.visit_start(extract_path(site), async |path| fetcher.fetch(cdn, path).await).await?;
+        crawl.visit_start(extract_path(site), share_fetcher(&mut fetcher, cdn)).await?;
         Ok::<_, String>(Some(sitemaps))
     };
     let sitemaps = match start.await {
@@ -237,6 +244,6 @@ pub(super) async fn warm_cache(
         }
     };
     fetcher.read_sitemaps(cdn, site, sitemaps, &mut crawl).await;
-    crawl.follow_links(args.max_pages, async |path| fetcher.fetch(cdn, path).await).await;
+    crawl.follow_links(args.max_pages, share_fetcher(&mut fetcher, cdn)).await;
     Ok((crawl, fetcher.interval))
 }
