@@ -10,11 +10,14 @@ const Native = Promise, { then } = Native.prototype;
 /** The callbacks that are held back, by their request. @type {Map<number, PromiseWithResolvers<void>>} */
 const held = new Map();
 
+/** Like `Promise.withResolvers`, without the cost of the proxy below. @type {() => PromiseWithResolvers<any>} */
+export const createResolvers = Native.withResolvers.bind(Native);
+
 /** Resolves in a task of that request. @param {number} ticket */
 function waitForTask(ticket) {
   let open = held.get(ticket);
   if (open === undefined) {
-    held.set(ticket, open = Native.withResolvers());
+    held.set(ticket, open = createResolvers());
     host.resume(ticket);
   }
   return open.promise;

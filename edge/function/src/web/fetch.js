@@ -2,6 +2,7 @@
 
 import host from "./host.js";
 import { receiveBody, takeBody } from "./body.js";
+import { createResolvers } from "./continuations.js";
 import { watchFetch } from "./forward.js";
 import { findHeader, listAssigned, replaceLines } from "./headers.js";
 import { getRequestState, REDIRECTS, Request, Response, toHeaderText } from "./message.js";
@@ -32,7 +33,7 @@ function sendRequest(input, init, isAsset) {
     const prepared = prepareMessage(ticket, toHeaderText(state.headers), takeBody(request), false);
     if (state.redirect !== "manual" || signal !== undefined || !("body" in prepared)) return followRedirects(ticket, state, prepared, isAsset, options);
     const ask = host.fetch(ticket, state.method, toTarget(url, isAsset), prepared.headers, prepared.body, options);
-    const open = Promise.withResolvers(), { promise, resolve } = open;
+    const open = createResolvers(), { promise, resolve } = open;
     open.resolve = (status, headers = "", body = null) => resolve(new Response(INTERNAL, { status, headers, url }, receiveBody(ticket, body)));
     waits.set(ask, open);
     watchFetch(promise, ask);

@@ -69,7 +69,8 @@ impl Isolate {
             });
             entry.map_err(no_engine)
         };
-        watch_promises(&runtime, find_entry("trackRejection")?, find_entry("trackAdoption")?);
+        watch_rejections(&runtime, find_entry("trackRejection")?);
+        watch_adoptions(&runtime, find_entry("trackAdoption")?, Rc::clone(&bridge));
         let start = find_entry("start")?;
         let find_hint = find_entry("findHint")?;
         let file = load.file.clone();
@@ -174,11 +175,9 @@ impl Isolate {
     }
 }
 
-/// Installs hooks that report unhandled rejections, and promises that adopt another's result, to
-/// the JavaScript platform.
-fn watch_promises(runtime: &Runtime, on_rejection: Entry, on_adoption: Entry) {
-    // These calls fail only if the script is out of stack, memory or time, which it notices at its
-    // next step.
+/// Reports unhandled rejections to the JavaScript platform. That fails only if the script is out of
+/// stack, memory or time, which it notices at its next step.
+fn watch_rejections(runtime: &Runtime, on_rejection: Entry) {
     runtime.set_host_promise_rejection_tracker(Some(Box::new(
         move |ctx, promise, reason, is_handled| {
             let track = on_rejection.clone().restore(&ctx);
@@ -187,8 +186,14 @@ fn watch_promises(runtime: &Runtime, on_rejection: Entry, on_adoption: Entry) {
             drop(tracked.catch(&ctx));
         },
     )));
+}
+
+/// Likewise reports promises that adopt another's result, for `web/forward.js`.
+fn watch_adoptions(runtime: &Runtime, on_adoption: Entry, bridge: Rc<Bridge>) {
     runtime.set_promise_hook(Some(Box::new(move |ctx, kind, promise, _parent| {
         let adopter = match kind {
+            // Every `await` adopts a promise, but only a task that may forward a fetch needs to know.
+            _ if !bridge.has_deferred.get() => return,
             PromiseHookType::Before => Some(promise),
             PromiseHookType::After if !ctx.has_exception() => None,
             _ => return,
