@@ -26,28 +26,33 @@ static LISTS: LazyLock<Lists> = LazyLock::new(|| {
     let preset: CommonPreset = toml::from_str(COMMON).expect("a test reads every preset");
     let filters = preset.rule.into_iter().filter_map(|rule| rule.cookies);
     let cookies: Vec<_> = filters.flat_map(|filter| filter.remove).collect();
-    let add_start = |pattern: &String| (pack_start(pattern.trim_end_matches('*')), pattern.clone());
+    let add_start =
+        |pattern: &String| (pack_start(pattern.trim_end_matches('*').as_bytes()), pattern.clone());
     let mut sorted_cookies: Vec<_> = cookies.iter().map(add_start).collect();
     sorted_cookies.sort();
     Lists { sorted_cookies, parameters: preset.query.drop }
 });
 
 /// Whether the cookie with this name belongs to such a service.
-pub fn is_tracking_cookie(name: &str) -> bool {
+#[inline]
+pub fn is_tracking_cookie(name: impl AsRef<[u8]>) -> bool {
     // This runs for each cookie of each request. No two patterns overlap, so only one can match.
+    let name = name.as_ref();
     let (sorted, start) = (&LISTS.sorted_cookies, pack_start(name));
     let last = sorted.partition_point(|(other, _)| *other <= start).checked_sub(1);
     let Some((_, pattern)) = last.and_then(|index| sorted.get(index)) else { return false };
-    match pattern.strip_suffix('*') {
-        Some(prefix) => name.starts_with(prefix),
-        None => name == pattern,
+    match pattern.as_bytes() {
+        [prefix @ .., b'*'] => name.starts_with(prefix),
+        whole => name == whole,
     }
 }
 
 /// The first 16 bytes, as a number that sorts like them.
-fn pack_start(text: &str) -> u128 {
+#[inline]
+fn pack_start(text: &[u8]) -> u128 {
     let mut bytes = [0; 16];
-    bytes.iter_mut().zip(text.bytes()).for_each(|(slot, byte)| *slot = byte);
+    let text = text.get(..bytes.len()).unwrap_or(text);
+    bytes.get_mut(..text.len()).unwrap_or_default().copy_from_slice(text);
     u128::from_be_bytes(bytes)
 }
 
@@ -57,13 +62,14 @@ pub fn is_tracking_parameter(name: &str) -> bool {
 }
 
 /// Whether the name suggests a session, a login or a CSRF token.
-pub fn is_session_cookie(name: &str) -> bool {
+#[inline]
+pub fn is_session_cookie(name: impl AsRef<[u8]>) -> bool {
     const PARTS: [&str; 9] =
         ["sess", "csrf", "xsrf", "forgery", "token", "nonce", "auth", "login", "logged"];
-    if is_tracking_cookie(name) {
+    if is_tracking_cookie(&name) {
         return false;
     }
-    let lower = name.to_ascii_lowercase();
+    let lower = String::from_utf8_lossy(name.as_ref()).to_ascii_lowercase();
     lower.ends_with("sid") || PARTS.iter().any(|part| lower.contains(part))
 }
 

@@ -5,6 +5,7 @@
 //! - Names of secrets and of version control are never served, in any directory ([`is_hidden`]);
 //!   other names with a leading dot are normal files.
 
+use std::borrow::Cow;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
@@ -156,7 +157,7 @@ fn decode_segment(raw: &str) -> Result<Vec<u8>, PathError> {
     if !{ escapes }.all(is_hex) {
         return Err(PathError::Escape);
     }
-    let name: Vec<u8> = percent_decode(raw.as_bytes()).collect();
+    let name = Cow::from(percent_decode(raw.as_bytes())).into_owned();
     if let Some(byte) = name.iter().find(|byte| b"/\\".contains(byte)) {
         return Err(PathError::Separator(*byte));
     }

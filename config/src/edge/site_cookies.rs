@@ -12,10 +12,12 @@ const MAX_PATTERNS: usize = 64;
 
 impl Site {
     /// Whether `harmless_cookies` lists the cookie `name`, or it is for analytics or affinity.
-    pub fn is_harmless_cookie(&self, name: &str) -> bool {
-        self.affinity_cookie.as_deref() == Some(name)
-            || self.harmless_cookies.iter().any(|pattern| glob_match(pattern, name))
-            || is_tracking_cookie(name)
+    #[inline]
+    pub fn is_harmless_cookie(&self, name: &[u8]) -> bool {
+        let matches = |pattern: &String| glob_match(pattern, &String::from_utf8_lossy(name));
+        is_tracking_cookie(name)
+            || self.affinity_cookie.as_ref().is_some_and(|own| own.as_bytes() == name)
+            || self.harmless_cookies.iter().any(matches)
     }
 
     pub(super) fn check_cookies(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {

@@ -228,6 +228,7 @@ impl<T: Transport, S: Service> Http2<T, S> {
     }
 
     /// Reads and decodes input. Returns `false` if the client has closed the connection.
+    #[inline(never)] // keeps its buffer out of the stack frame that HTTP/1 connections use too
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<bool>> {
         if self.is_paused {
             return Poll::Ready(self.decode(&[]).map(|()| true));

@@ -7,8 +7,10 @@ use http_body::Body;
 use hyper::ext::ReasonPhrase;
 
 use crate::header_pool::recycle_map;
-use crate::http1::writer::{MAX_COPY, encoded_len, set_content_length, write_header};
+use crate::http1::writer::{MAX_COPY, set_content_length, write_header};
 
+/// Capacity for an average header line. Measuring the lines would take another pass over them.
+const LINE_CAPACITY: usize = 64;
 /// Spare capacity for the status line and additional headers.
 const EXTRA_CAPACITY: usize = 128;
 
@@ -46,7 +48,7 @@ pub fn begin_head<B>(
     }
     let copied = length.and_then(|length| usize::try_from(length).ok());
     let copied = copied.filter(|length| *length <= MAX_COPY).unwrap_or_default();
-    let mut lines = Vec::with_capacity(encoded_len(headers) + EXTRA_CAPACITY + copied);
+    let mut lines = Vec::with_capacity(headers.len() * LINE_CAPACITY + EXTRA_CAPACITY + copied);
     let reason = response.extensions().get::<ReasonPhrase>().map(ReasonPhrase::as_bytes);
     let reason = reason.or(status.canonical_reason().map(str::as_bytes)).unwrap_or_default();
     for part in [b"HTTP/1.1 ", status.as_str().as_bytes(), b" ", reason, b"\r\n"] {

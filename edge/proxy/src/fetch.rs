@@ -247,9 +247,10 @@ impl Fetch {
         // Most URLs are not requested again, so a gzip stream is enough for now. But a disk record
         // is written only once, and waits for a compressed copy that was queued before the commit.
         // A delta is only sent if it is smaller than that copy.
-        if core.edge.disk.is_some()
-            || entry.is_dictionary()
-            || !negotiate::accepts_gzip_stream(site, &self.context.view())
+        if entry.encodings().is_some()
+            && (core.edge.disk.is_some()
+                || entry.is_dictionary()
+                || !negotiate::accepts_gzip_stream(site, &self.context.view()))
         {
             negotiate::precompress(core, site, &client.headers, Some(&entry));
         }

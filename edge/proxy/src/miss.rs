@@ -62,6 +62,8 @@ pub(crate) struct Miss<'a> {
     pub(crate) may_inline: bool,
     /// Whether it has started the fetch that it waits for.
     pub(crate) is_leader: bool,
+    /// The ID of the last fetch of the complete response that it has started.
+    own_flight: Option<u64>,
     /// The IDs of the fetches that could not serve it.
     tried: Vec<u64>,
     /// One of those got a response without a TTL, so the next will not be shared either.
@@ -123,6 +125,7 @@ pub(crate) async fn serve_miss(mut miss: Miss<'_>) -> Response<Body> {
                 }
                 // 3. Start the fetch. From here on, the leader waits like a follower.
                 let flight = leader.add_waiter();
+                miss.own_flight = Some(flight.id);
                 inline = miss.start_fetch(leader);
                 flight
             }
@@ -252,13 +255,14 @@ impl<'a> Miss<'a> {
         inline: Option<InlineFetch<'_>>,
     ) -> Result<&'f FetchResult, FetchError> {
         let context = self.context;
-        match inline {
-            // A fetch that times out first saves this request a timer.
-            Some(inline) if context.outlasts_fetch(flight.start.at) => {
-                Ok(inline.run_until_result(flight).await)
-            }
-            Some(inline) => context.with_deadline(inline.run_until_result(flight)).await,
-            None => context.with_deadline(flight.wait_for_result()).await,
+        // A fetch that times out first saves its leader a timer.
+        let needs_timer =
+            self.own_flight != Some(flight.id) || !context.outlasts_fetch(flight.start.at);
+        match (inline, needs_timer) {
+            (Some(inline), false) => Ok(inline.run_until_result(flight).await),
+            (Some(inline), true) => context.with_deadline(inline.run_until_result(flight)).await,
+            (None, false) => Ok(flight.wait_for_result().await),
+            (None, true) => context.with_deadline(flight.wait_for_result()).await,
         }
     }
 
@@ -314,6 +318,7 @@ impl<'a> Miss<'a> {
             lag_policy: ControlLagPolicy::UNRESTRICTED,
             may_inline: false,
             is_leader: false,
+            own_flight: None,
             tried: Vec::new(),
             needs_own_fetch: false,
             has_seen_failure: false,

@@ -138,7 +138,7 @@ impl<F> StoredHead<F> {
             && !self.has_stated_ttl()
             && self.lifetime_source != LifetimeSource::Heuristic
             && !self.is_error()
-            && !self.vary.names().any(|name| SCRIPT_HEADERS.contains(name))
+            && !self.vary.names().any(|name| SCRIPT_HEADERS.contains(&name.as_str()))
     }
 
     /// Whether `request` neither gets this response while the origin works, nor replaces or outdates it.

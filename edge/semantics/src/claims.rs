@@ -119,6 +119,7 @@ fn find_claim(name: &str) -> Option<Claim> {
 }
 
 /// Whether a header describes the client or its connection, in any spelling.
+#[inline]
 pub fn is_forwarding_header(name: &str) -> bool {
     let may_match = matches!(name.as_bytes().first(), Some(b'x' | b'c' | b'f' | b'p' | b't'));
     may_match

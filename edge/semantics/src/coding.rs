@@ -11,7 +11,7 @@
 //! - An absent or empty `Accept-Encoding` accepts only identity. RFC 9110 would allow any coding,
 //!   but clients without the header do not decode.
 
-use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap};
+use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap, HeaderValue};
 
 use crate::list;
 use crate::lookup::list_lines;
@@ -95,6 +95,9 @@ pub fn can_decode(request: &HeaderMap, response: &HeaderMap) -> bool {
     has_keyed_codings(request, response)
 }
 
+/// What current browsers send. Several steps of a request read it, and need not parse it.
+const BROWSER_CODINGS: &str = "gzip, deflate, br, zstd";
+
 /// A weight in thousandths (RFC 9110 §12.4.2); 0 means not acceptable.
 type Weight = u16;
 
@@ -110,8 +113,15 @@ impl AcceptEncoding {
     /// Parses `Accept-Encoding`. A coding with an invalid weight is not accepted; of two weights
     /// for one coding, the lower applies.
     pub fn from_headers(request: &HeaderMap) -> Self {
+        if list::single_value(request, &ACCEPT_ENCODING).is_some_and(|line| line == BROWSER_CODINGS)
+        {
+            return Self { named: [Some(1_000); 3], identity: None, any: None };
+        }
+        Self::parse_lines(list_lines(request, &ACCEPT_ENCODING))
+    }
+
+    fn parse_lines<'a>(lines: impl Iterator<Item = &'a HeaderValue>) -> Self {
         let mut accepted = Self::default();
-        let lines = request.get_all(ACCEPT_ENCODING).iter();
         for member in lines.flat_map(|line| list::split_members(line.as_bytes())) {
             let (name, weight) = parse_preference(member.text);
             let (slot, weight) = if name == b"*" {
@@ -263,6 +273,17 @@ mod tests {
     }
 
     #[test]
+    fn the_usual_line_of_browsers_means_what_it_says() {
+        let line = HeaderValue::from_static(BROWSER_CODINGS);
+        assert_eq!(
+            accepted(Some(BROWSER_CODINGS)),
+            AcceptEncoding::parse_lines([&line].into_iter())
+        );
+        let with_second_line = format!("{BROWSER_CODINGS}\nAccept-Encoding: br;q=0");
+        assert!(!accepted(Some(&with_second_line)).accepts(Br));
+    }
+
+    #[test]
     fn greatest_weight_wins_then_the_sites_order() {
         let all = &[Br, Zstd, Gzip][..];
         let rows = [
@@ -393,7 +414,7 @@ mod tests {
         #[test]
         fn reads_arbitrary_bytes(bytes in proptest::collection::vec(0x20..0x7f_u8, 0..60)) {
             let mut request = HeaderMap::new();
-            request.insert(ACCEPT_ENCODING, http::HeaderValue::from_bytes(&bytes).unwrap());
+            request.insert(ACCEPT_ENCODING, HeaderValue::from_bytes(&bytes).unwrap());
             let choice = choose_encoding(AcceptEncoding::from_headers(&request), [Zstd]);
             prop_assert!(!matches!(choice, Coded(Gzip | Br)));
         }

@@ -18,7 +18,7 @@ pub enum ContentKind {
     Other,
 }
 
-static TYPE_PREFIXES: [(&str, ContentKind); 14] = [
+const TYPE_PREFIXES: [(&str, ContentKind); 14] = [
     ("text/html", ContentKind::Page),
     ("application/xhtml+xml", ContentKind::Page),
     ("application/ecmascript", ContentKind::Script),
@@ -38,13 +38,13 @@ static TYPE_PREFIXES: [(&str, ContentKind); 14] = [
 impl ContentKind {
     pub fn from_headers(response: &HeaderMap) -> Self {
         let Some(value) = response.get(CONTENT_TYPE) else { return Self::Page };
-        for &(prefix, kind) in &TYPE_PREFIXES {
-            let start = value.as_bytes().get(..prefix.len());
-            if start.is_some_and(|start| start.eq_ignore_ascii_case(prefix.as_bytes())) {
-                return kind;
-            }
-        }
-        Self::Other
+        // A copy in lower case makes each comparison one with a constant. No prefix is longer.
+        let mut start = [0; 32];
+        let value = value.as_bytes().get(..start.len()).unwrap_or(value.as_bytes());
+        start.get_mut(..value.len()).unwrap_or_default().copy_from_slice(value);
+        start.make_ascii_lowercase();
+        let found = TYPE_PREFIXES.iter().find(|(prefix, _)| start.starts_with(prefix.as_bytes()));
+        found.map_or(Self::Other, |(_, kind)| *kind)
     }
 
     pub fn is_static_asset(self) -> bool {
@@ -61,5 +61,22 @@ impl ContentKind {
     /// replace these with a placeholder for guests, or count their views.
     pub fn is_site_code(self) -> bool {
         matches!(self, Self::Script | Self::StyleSheet | Self::Font)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ContentKind, TYPE_PREFIXES};
+    use crate::fixtures::headers;
+
+    #[test]
+    fn each_prefix_is_found_in_any_case_and_before_any_parameters() {
+        let classify =
+            |value: &str| ContentKind::from_headers(&headers(&format!("Content-Type: {value}")));
+        for (prefix, kind) in TYPE_PREFIXES {
+            assert_eq!(classify(prefix), kind, "{prefix}");
+            assert_eq!(classify(&format!("{}; a={}", prefix.to_uppercase(), "b".repeat(40))), kind);
+            assert_eq!(classify(prefix.get(..prefix.len() - 1).unwrap()), ContentKind::Other);
+        }
     }
 }

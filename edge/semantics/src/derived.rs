@@ -14,28 +14,26 @@
 
 use std::borrow::Cow;
 use std::collections::HashSet;
+use std::iter;
 
 use http::header::{
-    CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, ETAG, HeaderMap,
-    HeaderName, HeaderValue, IF_NONE_MATCH, VARY,
+    CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, ETAG, HeaderMap, HeaderName,
+    HeaderValue, IF_NONE_MATCH, VARY,
 };
 use http::{Method, StatusCode};
-use memchr::memchr;
+use memchr::{memchr, memchr2};
 
 use crate::coding::{AcceptEncoding, Coding, content_codings};
 use crate::dictionary::DCZ;
 use crate::directive::{DirectiveName, parse_directives};
 use crate::exchange::RequestView;
 use crate::list;
+use crate::lookup::list_lines;
 use crate::stored::StoredHead;
 use crate::validate::{EntityTag, Tag, Tags, any_tag};
 
 /// Headers in which an origin may forbid transformations.
-const NO_TRANSFORM_HEADERS: [HeaderName; 3] = [
-    CACHE_CONTROL,
-    HeaderName::from_static("cdn-cache-control"),
-    HeaderName::from_static("surrogate-control"),
-];
+const NO_TRANSFORM_HEADERS: [&str; 3] = ["cache-control", "cdn-cache-control", "surrogate-control"];
 
 /// Headers with a digest of the content or the representation (RFC 9530, RFC 3230, RFC 1864).
 const DIGEST_HEADERS: [HeaderName; 4] = [
@@ -57,18 +55,27 @@ pub fn media_type(headers: &HeaderMap) -> Option<Cow<'_, str>> {
 /// Whether a response of this [`media_type`] may be compressed. Excludes encoded, partial and
 /// streamed responses, and any with `no-transform`.
 pub fn is_transformable(status: StatusCode, headers: &HeaderMap, media_type: &str) -> bool {
+    let is_obstacle = |(name, value): (&HeaderName, &HeaderValue)| match *name {
+        CONTENT_RANGE => true,
+        CONTENT_ENCODING => content_codings(headers).next().is_some(),
+        _ => NO_TRANSFORM_HEADERS.contains(&name.as_str()) && has_no_transform(value),
+    };
     status == StatusCode::OK
-        && content_codings(headers).next().is_none()
-        && !headers.contains_key(CONTENT_RANGE)
-        && !NO_TRANSFORM_HEADERS.iter().any(|name| forbids_transformation(headers, name))
+        && !headers.iter().any(is_obstacle)
         && media_type != "text/event-stream"
         && !media_type.starts_with("multipart/")
 }
 
 /// Whether a header has the directive `no-transform` (RFC 9111 §5.2.1.6, §5.2.2.6).
 pub fn forbids_transformation(headers: &HeaderMap, name: &HeaderName) -> bool {
-    let mut parsed = parse_directives(headers.get_all(name).iter());
-    parsed.any(|directive| directive.kind == Some(DirectiveName::NoTransform))
+    list_lines(headers, name).any(has_no_transform)
+}
+
+fn has_no_transform(line: &HeaderValue) -> bool {
+    // Few other directives have an f, so most lines need no parsing.
+    memchr2(b'f', b'F', line.as_bytes()).is_some()
+        && parse_directives(iter::once(line))
+            .any(|directive| directive.kind == Some(DirectiveName::NoTransform))
 }
 
 /// Adds `Vary: Accept-Encoding` unless it is present. Every encoding of a compressible response
@@ -84,9 +91,8 @@ pub fn vary_by_dictionary(headers: &mut HeaderMap) {
 }
 
 pub(crate) fn add_vary(headers: &mut HeaderMap, name: &[u8]) {
-    let mut names: Vec<u8> = Vec::new();
-    for member in headers.get_all(VARY).iter().flat_map(|line| list::split_members(line.as_bytes()))
-    {
+    let mut names = Vec::with_capacity(64); // enough for most
+    for member in list_lines(headers, &VARY).flat_map(|line| list::split_members(line.as_bytes())) {
         if member.text == b"*" || member.text.eq_ignore_ascii_case(name) {
             return;
         }

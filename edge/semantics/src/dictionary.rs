@@ -20,6 +20,7 @@ pub const DCZ: &str = "dcz";
 const MAX_ID: usize = 1_024;
 
 /// Whether a request header describes the client's dictionary.
+#[inline]
 pub fn is_dictionary_header(name: &HeaderName) -> bool {
     *name == AVAILABLE_DICTIONARY || *name == DICTIONARY_ID
 }

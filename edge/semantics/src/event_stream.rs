@@ -5,17 +5,21 @@
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue};
 
+use crate::lookup::has_header;
+
 /// Server-sent events and newline-delimited JSON.
 const TYPES: [&[u8]; 2] = [b"text/event-stream", b"application/x-ndjson"];
 
 /// Whether a response with these headers is an event stream. With `Content-Length` it is an
 /// ordinary file.
 pub fn is_event_stream(headers: &HeaderMap) -> bool {
+    if has_header(headers, &CONTENT_LENGTH) {
+        return false;
+    }
     let content_type = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
     let media_type =
         content_type.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
     TYPES.iter().any(|stream| media_type.eq_ignore_ascii_case(stream))
-        && !headers.contains_key(CONTENT_LENGTH)
 }
 
 #[cfg(test)]

@@ -13,6 +13,10 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
         return;
     }
     for line in headers.get_all(CONNECTION) {
+        // The usual value names a header that is listed already, if it is present.
+        if line == "keep-alive" {
+            continue;
+        }
         let names = list::split_members(line.as_bytes());
         to_remove.extend(names.filter_map(|member| HeaderName::from_bytes(member.text).ok()));
     }

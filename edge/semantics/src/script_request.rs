@@ -8,12 +8,8 @@ use http::header::{ACCEPT, ORIGIN, RANGE, USER_AGENT};
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 /// The headers that [`is_from_script`] reads.
-pub const SCRIPT_HEADERS: [HeaderName; 4] = [DESTINATION, MODE, HTMX, REQUESTED_WITH];
-
-const DESTINATION: HeaderName = HeaderName::from_static("sec-fetch-dest");
-const MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
-const HTMX: HeaderName = HeaderName::from_static("hx-request");
-const REQUESTED_WITH: HeaderName = HeaderName::from_static("x-requested-with");
+pub const SCRIPT_HEADERS: [&str; 4] =
+    ["sec-fetch-dest", "sec-fetch-mode", "hx-request", "x-requested-with"];
 
 /// A response with this name in `Vary` is not for requests that [ask for data](asks_for_data). No
 /// request has such a header.
@@ -30,19 +26,27 @@ pub fn selects_response(name: &HeaderName) -> bool {
     // secret.
     let is_free_text = matches!(name.as_str(), "hx-current-url" | "hx-prompt");
     matches!(*name, ORIGIN | RANGE | USER_AGENT)
-        || SCRIPT_HEADERS.contains(name)
+        || SCRIPT_HEADERS.contains(&name.as_str())
         || !is_free_text && starts.any(|start| name.as_str().starts_with(start))
 }
 
 pub fn is_from_script(request: &HeaderMap) -> bool {
-    let has = |name: HeaderName, text: &str| {
-        let is_equal = |value: &HeaderValue| value.as_bytes().eq_ignore_ascii_case(text.as_bytes());
-        request.get(name).is_some_and(is_equal)
+    // One pass over the names is cheaper than four lookups, and most find nothing.
+    let mut values = [None; SCRIPT_HEADERS.len()];
+    for (name, value) in request {
+        let index = SCRIPT_HEADERS.iter().position(|known| *known == name.as_str());
+        if let Some(slot) = index.and_then(|index| values.get_mut(index)) {
+            slot.get_or_insert(value);
+        }
+    }
+    let [destination, mode, htmx, requested_with] = values;
+    let is = |value: Option<&HeaderValue>, text: &str| {
+        value.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(text.as_bytes()))
     };
     // A service worker passes a navigation on without its destination.
-    has(DESTINATION, "empty") && !has(MODE, "navigate")
-        || request.contains_key(HTMX)
-        || has(REQUESTED_WITH, "XMLHttpRequest")
+    is(destination, "empty") && !is(mode, "navigate")
+        || htmx.is_some()
+        || is(requested_with, "XMLHttpRequest")
 }
 
 /// Whether `Accept` names HTML, as that of a health check or of `fetch()` does not.

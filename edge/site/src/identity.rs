@@ -155,7 +155,7 @@ impl<'a> Requester<'a> {
             if site.rules.is_key_header(matched, &COOKIE) {
                 return Some((cookie, Credential::Keyed));
             }
-            if site.config.is_harmless_cookie(&String::from_utf8_lossy(cookie.name)) {
+            if site.config.is_harmless_cookie(cookie.name) {
                 return None;
             }
             // The key only includes cookie values, so a cookie without a value is unkeyed.

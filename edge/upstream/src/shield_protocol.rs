@@ -52,6 +52,7 @@ const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const RETURN_MARGIN: (u32, Duration) = (10, Duration::from_secs(1));
 
 /// Whether only nodes of this CDN may send this header.
+#[inline]
 pub fn is_internal(name: &HeaderName) -> bool {
     name.as_str().starts_with(INTERNAL)
 }

@@ -88,7 +88,7 @@ fn is_doubtful(exchange: &Exchange) -> bool {
 }
 
 fn is_anonymous(exchange: &Exchange) -> bool {
-    collect_credentials(exchange).keys().all(|name| is_tracking_cookie(name))
+    collect_credentials(exchange).keys().all(is_tracking_cookie)
 }
 
 /// Whether the `views` of a page differ by more than a login explains.

@@ -47,8 +47,8 @@ pub fn hash_labels<'r>(
 /// the page that they send for a missing file. Kept, these would hide the new release.
 pub fn is_immutable(status: StatusCode, headers: &HeaderMap) -> bool {
     matches!(status, StatusCode::OK | StatusCode::PARTIAL_CONTENT)
-        && ContentKind::from_headers(headers) != ContentKind::Page
         && CacheControl::from_headers(headers).immutable
+        && ContentKind::from_headers(headers) != ContentKind::Page
 }
 
 /// Like [`hash_labels`], for `headers` that no rule has edited.

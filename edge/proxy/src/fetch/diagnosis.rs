@@ -154,9 +154,6 @@ fn is_file_without_ttl(head: &StoredHead) -> bool {
 /// Blames the missing TTL, and not the client's cookies, if an asset has none for guests either.
 pub(super) fn examine_asset(context: &RequestContext, response: &Response<UpstreamBody>) {
     let RequestContext { core, client, .. } = context;
-    if !ContentKind::from_headers(response.headers()).is_static_asset() {
-        return;
-    }
     let now = core.now();
     let times = ExchangeTimes { sent: now, received: now, is_age_reliable: false };
     if predict_for_guest(context, response, &times).is_ok_and(|head| is_file_without_ttl(&head))
@@ -272,7 +269,9 @@ pub(super) fn refine_reason(
     {
         return VARY_COOKIE;
     }
-    name_reason(context, reason, Some(ContentKind::from_headers(response)))
+    // No other reason depends on the kind.
+    let kind = (reason == NotStored::NoLifetime).then(|| ContentKind::from_headers(response));
+    name_reason(context, reason, kind)
 }
 
 /// Decides for all reports whether the cookies of a response may be stripped. One that the

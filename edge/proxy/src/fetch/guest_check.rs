@@ -63,14 +63,17 @@ pub(crate) fn follow_uncached(
     key: &CacheKey,
     forward: &Forward<CacheObject>,
     response: &mut Response<UpstreamBody>,
+    kind: ContentKind,
 ) {
-    examine_asset(visit, response);
+    if kind.is_static_asset() {
+        examine_asset(visit, response);
+    }
     // Only the edge next to the origin checks, and its children then get its copy.
     if visit.identity().is_anonymous() || ShieldFill::from_response(response).is_some() {
         return;
     }
     let RequestContext { core, site, client, .. } = visit;
-    if is_personal_media(forward, response) {
+    if is_personal_media(forward, response, kind) {
         return core.edge.media_checks.record_personal(key.as_str());
     }
     let Some(expected) = describe_response(visit, response) else { return };
@@ -111,9 +114,13 @@ pub(crate) fn follow_uncached(
 }
 
 /// Whether a user got its own response at the URL of an image, audio or video.
-fn is_personal_media(forward: &Forward<CacheObject>, response: &Response<UpstreamBody>) -> bool {
-    let is_media = forward.stale.as_ref().is_some_and(|old| old.head().is_guessed_media())
-        || ContentKind::from_headers(response.headers()).is_media();
+fn is_personal_media(
+    forward: &Forward<CacheObject>,
+    response: &Response<UpstreamBody>,
+    kind: ContentKind,
+) -> bool {
+    let is_media =
+        forward.stale.as_ref().is_some_and(|old| old.head().is_guessed_media()) || kind.is_media();
     let status = response.status();
     is_media && status.as_u16() < 400 && (is_redirect(status) || is_private(response.headers()))
 }

@@ -12,6 +12,7 @@ use meridian_edge_cache::store::not_stored::NotStoredEntry;
 use meridian_edge_semantics::cache_control::CacheControl;
 use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::last_resort::is_redirect;
+use meridian_edge_semantics::lookup::has_header;
 use meridian_edge_semantics::policy::Policy;
 use meridian_edge_semantics::storable::{NotStored, Obstacle};
 use meridian_edge_semantics::targeted::{
@@ -36,8 +37,9 @@ impl Fetch {
         response: &mut Response<UpstreamBody>,
         received: Now,
     ) {
-        record_reason(self, reason, response.status(), response.headers(), received);
-        follow_uncached(&self.context, &self.key, &self.forward, response);
+        let kind = ContentKind::from_headers(response.headers());
+        record_reason(self, reason, response.status(), response.headers(), kind, received);
+        follow_uncached(&self.context, &self.key, &self.forward, response, kind);
     }
 
     /// Delivers a shield's response of unknown age to the leader only. The next one may have a known
@@ -60,7 +62,8 @@ impl Fetch {
     ) {
         let Self { context, key, leader, .. } = self;
         let headers = personal.head().headers.to_map();
-        record_reason(self, reason, personal.head().status, &headers, received);
+        let kind = ContentKind::from_headers(&headers);
+        record_reason(self, reason, personal.head().status, &headers, kind, received);
         record_detail(context, refine_reason(context, reason, &headers));
         context.core.edge.collapse.mark_uncacheable(key, received.mono);
         leader.flight.complete(FetchResult::ValidatedForLeader(personal, provenance));
@@ -72,9 +75,10 @@ fn record_reason(
     reason: NotStored,
     status: StatusCode,
     headers: &HeaderMap,
+    kind: ContentKind,
     received: Now,
 ) {
-    let had_cookies = fetch.context.client.headers.contains_key(header::COOKIE);
+    let had_cookies = has_header(&fetch.context.client.headers, &header::COOKIE);
     let is_lasting = !matches!(reason.classify(), Obstacle::Transfer | Obstacle::Upstream);
     let is_for_all = !had_cookies || reason.classify() == Obstacle::NoTtl;
     if is_lasting && is_for_all && !status.is_server_error() {
@@ -85,17 +89,18 @@ fn record_reason(
         source: find_source(reason, headers, &fetch.context.site.policy),
         at: received.mono,
         status: Some(status),
-        kind: Some(ContentKind::from_headers(headers)),
+        kind: Some(kind),
         had_cookies,
-        had_session: list_cookies(&fetch.context.client.headers)
-            .any(|cookie| str::from_utf8(cookie.name).is_ok_and(is_session_cookie)),
+        had_session: had_cookies
+            && list_cookies(&fetch.context.client.headers).any(|it| is_session_cookie(it.name)),
         may_strip_cookies: reason == NotStored::SetCookie
             && headers.contains_key(header::SET_COOKIE)
             && judge_set_cookies(&fetch.context, headers),
         is_no_cache_redirect: is_redirect(status)
             && CacheControl::from_headers(headers).no_cache.is_unqualified(),
-        location: read_location(fetch, reason, headers)
-            .filter(|_| is_redirect(status))
+        location: is_redirect(status)
+            .then(|| read_location(fetch, reason, headers))
+            .flatten()
             .map(Arc::from),
     };
     fetch.context.core.edge.not_stored.record(&fetch.key, entry);
@@ -107,7 +112,7 @@ fn find_source(reason: NotStored, headers: &HeaderMap, policy: &Policy) -> Optio
         return None;
     }
     // Most responses have only this one, and need no parsing.
-    if !headers.contains_key(CDN_CACHE_CONTROL) && !headers.contains_key(SURROGATE_CONTROL) {
+    if !has_header(headers, &CDN_CACHE_CONTROL) && !has_header(headers, &SURROGATE_CONTROL) {
         return Some(DirectiveSource::CacheControl);
     }
     match EffectiveDirectives::from_headers(headers, policy).source {

@@ -6,12 +6,11 @@
 //! its own instead.
 
 use std::borrow::Cow;
-use std::io::Write as _;
 
 use http::header::{self, HeaderName};
 use http::{HeaderMap, HeaderValue, Method};
 use meridian_edge_base::error::FetchError;
-use meridian_edge_base::message::host::{normalize_authority, without_port};
+use meridian_edge_base::message::host::normalize_authority;
 use meridian_edge_base::message::proxy_headers::X_REAL_IP;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_base::message::signed::must_keep_accept_encoding;
@@ -39,7 +38,7 @@ use crate::downstream::client_request::{ClientRequest, is_range_or_condition};
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 /// The headers of most requests fit into this many bytes.
-const HEAD_CAPACITY: usize = 1024;
+const HEAD_CAPACITY: usize = 2048;
 
 /// The identity of the edge in requests.
 #[derive(Debug, Clone, Copy)]
@@ -133,7 +132,8 @@ pub(crate) fn build_request_head<'a>(
         _ => proxy.default_host,
     };
     let mut headers = RequestHeaderLines::with_capacity(HEAD_CAPACITY);
-    match host.map(normalize_authority) {
+    let host = host.map(normalize_authority);
+    match &host {
         None => headers.push_static("host", &upstream.authority),
         Some(host) if headers.push_with("host", |into| into.extend(host.as_bytes())) => {}
         Some(_) => return Err(FetchError::HttpRequestError { reason: "its host is malformed" }),
@@ -165,8 +165,12 @@ pub(crate) fn build_request_head<'a>(
     add_forwarding_headers(&mut headers, client, upstream, proxy, scheme);
     // The default port is not in the cache key, and is wrong for another scheme.
     headers.extend(client.public_url.to_headers(!is_shared && scheme == client.scheme));
-    if !upstream.is_shield && headers.get("x-forwarded-host").is_none() {
-        add_host_port(&mut headers);
+    if !upstream.is_shield
+        && proxy.forwarded_host.is_none()
+        && headers.get("x-forwarded-host").is_none()
+    {
+        let host = host.as_deref().map_or(upstream.authority.as_bytes(), str::as_bytes);
+        add_host_port(&mut headers, host);
     }
     add_hop_headers(&mut headers, client, upstream, purpose)?;
     apply_max_forwards(&mut headers, client);
@@ -293,14 +297,19 @@ fn add_forwarding_headers(
 
 /// Repeats the port of `Host` in `X-Forwarded-Port`, unless a trusted proxy has set that. Spring
 /// discards the port of `Host` when it sees `X-Forwarded-Proto`.
-fn add_host_port(headers: &mut RequestHeaderLines) {
-    let host = headers.get("host").and_then(|host| str::from_utf8(host).ok());
-    let port = host.and_then(|host| host.strip_prefix(without_port(host)?)?.strip_prefix(':'));
-    if let Some(port) = port.and_then(|port| port.parse::<u16>().ok())
+fn add_host_port(headers: &mut RequestHeaderLines, host: &[u8]) {
+    if let Some(port) = find_port(host)
         && headers.get("x-forwarded-port").is_none()
     {
-        headers.push_with("x-forwarded-port", |into| drop(write!(into, "{port}")));
+        headers.push_with("x-forwarded-port", |into| into.extend_from_slice(port));
     }
+}
+
+/// The digits of a valid port at the end of `authority`.
+fn find_port(authority: &[u8]) -> Option<&[u8]> {
+    let colon = authority.iter().rposition(|byte| !byte.is_ascii_digit())?;
+    let port = authority.get(colon..)?.strip_prefix(b":")?;
+    str::from_utf8(port).ok()?.parse::<u16>().is_ok().then_some(port)
 }
 
 /// Changes the scheme of an `Origin` that is the host of this request. Applications compare it with
@@ -364,5 +373,26 @@ fn apply_max_forwards(headers: &mut RequestHeaderLines, client: &ClientRequest) 
     }
     if client.method == Method::TRACE {
         headers.retain(|name| !SENSITIVE.iter().any(|secret| secret.as_str() == name));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::find_port;
+
+    #[test]
+    fn only_a_valid_port_is_repeated() {
+        let rows = [
+            ("shop.example:8443", Some("8443")),
+            ("[::1]:81", Some("81")),
+            ("shop.example", None),
+            ("10.0.0.1", None),
+            ("[::1]", None),
+            ("shop.example:", None),
+            ("shop.example:65536", None),
+        ];
+        for (authority, port) in rows {
+            assert_eq!(find_port(authority.as_bytes()), port.map(str::as_bytes), "{authority}");
+        }
     }
 }

@@ -14,6 +14,7 @@ use std::pin::pin;
 use http::header::{IF_MATCH, IF_UNMODIFIED_SINCE, RANGE};
 use http::{Method, Response};
 use meridian_edge_base::message::request_body::RequestBody;
+use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::decide::Fwd;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::storable::NotStored;
@@ -144,7 +145,8 @@ impl Miss<'_> {
         if status.is_server_error() {
             return Some(Failure::from_status(status, classify_server_error(&reply.response)));
         }
-        follow_uncached(context, key, forward, &mut reply.response);
+        let kind = ContentKind::from_headers(reply.response.headers());
+        follow_uncached(context, key, forward, &mut reply.response, kind);
         None
     }
 }

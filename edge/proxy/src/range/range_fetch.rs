@@ -18,6 +18,7 @@ use meridian_edge_cache::store::commit::{MergeAction, NewEntry};
 use meridian_edge_cache::store::header_lines::HeaderFormat as _;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::ticket::NO_TICKET;
+use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::decide::{Forward, Fwd};
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::groups;
@@ -126,7 +127,8 @@ impl Fetch {
             Judged::Cacheable(draft, provenance) => (draft.finish(|| headers.clone()), provenance),
             Judged::Uncacheable { .. } => {
                 core.edge.collapse.mark_uncacheable(key, times.received.mono);
-                follow_uncached(context, key, forward, &mut response);
+                let kind = ContentKind::from_headers(response.headers());
+                follow_uncached(context, key, forward, &mut response, kind);
                 return self.complete_private(response, None);
             }
         };

@@ -129,9 +129,7 @@ impl Attempts<'_> {
         }
         let headers = &self.client.headers;
         if is_read(self.client) && !is_from_script(headers) {
-            call.watch_for_hang(
-                headers.contains_key(COOKIE) || headers.contains_key(AUTHORIZATION),
-            );
+            call.watch_for_hang(headers.keys().any(|name| matches!(*name, COOKIE | AUTHORIZATION)));
         }
         let slow_at =
             started_at.checked_add(upstream.guard.slow_call_threshold()).filter(|_| is_timed);
