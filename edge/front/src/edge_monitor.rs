@@ -22,7 +22,7 @@ use meridian_control_node::backoff::Backoff;
 use meridian_control_node::sys;
 use meridian_control_wire::base_url::BaseUrl;
 use tokio::io::AsyncReadExt;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -39,27 +39,25 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Keeps a connection to every edge of `front`, until `stop`.
 pub(crate) async fn monitor_edges(front: Arc<FrontState>, stop: CancellationToken) {
-    let mut monitors: BTreeMap<NodeName, (BaseUrl, AbortHandle)> = BTreeMap::new();
-    let mut tasks = JoinSet::new();
+    let mut monitors: BTreeMap<NodeName, (BaseUrl, JoinSet<()>)> = BTreeMap::new();
     let forever = async {
         loop {
             let urls = front.edge_urls();
-            monitors.retain(|name, (url, task)| {
-                let is_unchanged = urls.get(name) == Some(url);
-                if !is_unchanged {
-                    task.abort();
-                    front.set_refusing(name, false);
-                }
-                is_unchanged
-            });
+            let outdated = monitors.extract_if(.., |name, (url, _)| urls.get(name) != Some(url));
+            for (name, (_, mut task)) in Vec::from_iter(outdated) {
+                // Wait for its end. On another thread it could still report that the old address
+                // refuses connections, and nothing would correct that while the new one works.
+                task.shutdown().await;
+                front.set_refusing(&name, false);
+            }
             for (name, url) in urls {
                 let Some(address) = literal_address(&url) else { continue };
                 monitors.entry(name.clone()).or_insert_with(|| {
-                    let task = tasks.spawn(monitor_edge(Arc::clone(&front), name, address));
+                    let mut task = JoinSet::new();
+                    task.spawn(monitor_edge(Arc::clone(&front), name, address));
                     (url, task)
                 });
             }
-            while tasks.try_join_next().is_some() {}
             front.edges_changed.notified().await;
         }
     };

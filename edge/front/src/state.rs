@@ -139,14 +139,17 @@ impl FrontState {
         let previous = self.view.load();
         let edges = merge_edges(&previous.edges, reported);
         health.reachable = find_reachable(&health.reachable, &previous.edges, &edges);
-        if edges.iter().any(|edge| edge.state == EdgeState::Unhealthy) {
+        let has_unhealthy = edges.iter().any(|edge| edge.state == EdgeState::Unhealthy);
+        let endpoint = |edge: &EdgeView| (edge.name.clone(), edge.url.clone());
+        let has_changed = !edges.iter().map(endpoint).eq(previous.edges.iter().map(endpoint));
+        self.publish_view(edges, &health, updated_at);
+        // Notify last: a task on another thread reads the view as soon as it is woken.
+        if has_unhealthy {
             self.edge_unhealthy.notify_one();
         }
-        let endpoint = |edge: &EdgeView| (edge.name.clone(), edge.url.clone());
-        if !edges.iter().map(endpoint).eq(previous.edges.iter().map(endpoint)) {
+        if has_changed {
             self.edges_changed.notify_one();
         }
-        self.publish_view(edges, &health, updated_at);
     }
 
     fn lock_health(&self) -> MutexGuard<'_, LocalHealth> {
@@ -351,18 +354,32 @@ pub(crate) mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn listeners_open_only_after_the_first_edge_is_usable() {
+    /// Whether a task that waits with `wait` finds the first edge at the moment that it is woken.
+    async fn finds_edge_when_woken(wait: impl AsyncFnOnce(&FrontState)) -> bool {
         let config = "name = 'front'\nlisten = '127.0.0.1:0'\nadmin = '127.0.0.1:0'\n\
                       replicas = ['c']\npeers = { c = '127.0.0.1:1' }";
         let door = crate::run::bind(toml::from_str(config).unwrap()).await.unwrap().front;
         let listener =
             Arc::new(Listener { front: Arc::clone(&door), found_an_edge: OnceLock::new() });
         let waker = Waker::from(Arc::clone(&listener));
-        let opening = pin!(door.wait_until_ready(Duration::MAX));
-        assert!(opening.poll(&mut Context::from_waker(&waker)).is_pending());
-        door.update_edges(Edges { edges: vec![edge("a", "fra")], ..Edges::default() });
-        assert_eq!(listener.found_an_edge.get(), Some(&true));
+        let waiting = pin!(wait(&door));
+        assert!(waiting.poll(&mut Context::from_waker(&waker)).is_pending());
+        let unhealthy = EdgeView { state: Unhealthy, ..edge("b", "iad") };
+        door.update_edges(Edges { edges: vec![edge("a", "fra"), unhealthy], ..Edges::default() });
+        *listener.found_an_edge.get().unwrap()
+    }
+
+    #[tokio::test]
+    async fn listeners_open_only_after_the_first_edge_is_usable() {
+        assert!(
+            finds_edge_when_woken(async |door| door.wait_until_ready(Duration::MAX).await).await
+        );
+    }
+
+    #[tokio::test]
+    async fn monitors_and_probes_are_woken_only_after_the_edges_have_changed() {
+        assert!(finds_edge_when_woken(async |door| door.edges_changed.notified().await).await);
+        assert!(finds_edge_when_woken(async |door| door.edge_unhealthy.notified().await).await);
     }
 
     #[test]
